@@ -32,7 +32,7 @@ from flyq.model.errors import FlyqError, InvalidConfig, InvalidRequest, NotReady
 from flyq.model.messages.backup import Lineage
 from flyq.model.tiered_config import REMOTE_STORAGE
 from flyq.remote.checked_store import NO_STORE, CheckedStore
-from flyq.remote.marker import marker_problem, write_marker
+from flyq.remote.marker import marker_error, write_marker
 from flyq.replica.maintenance.remote_descriptions import Describer
 from flyq.replica.maintenance.remote_removal import Remover
 from flyq.replica.maintenance.remote_verification import Verifier
@@ -87,7 +87,7 @@ class TieredStorage:
             self._propose,
             self.remover.abandoned,
             settings.housekeeping_seconds,
-            self.verifier.eviction_limit,
+            self.verifier,
         )
         self.object_count = 0
         """The rows of all remote logs, as of the last check of the marker."""
@@ -105,17 +105,20 @@ class TieredStorage:
         await self.tiering.stop()
 
     def problems(self) -> list[str]:
-        """Return why this broker cannot reach the store, upload or remove objects, and which rows are lost."""
+        """Return why this broker cannot reach the store, upload, confirm or remove objects, and which rows are lost."""
         image = self._image()
         if not image.remote.store_id or not uses_store(image):
             return []
         if self.store.problem:
             return [f"the remote store is unavailable: {self.store.problem}{_IF_LOST}", *self.verifier.problems()]
-        failed = self.tiering.upload_problems()
         found = [*self.verifier.problems(), *filter(None, [self.remover.problem])]
-        for partition in sorted(failed)[:1]:
-            name = image.partition_name(partition)
-            found.append(f"{len(failed)} partition(s) cannot upload to the remote store; {name}: {failed[partition]}")
+        for failed, action in (
+            (self.tiering.upload_problems(), "upload to"),
+            (self.tiering.eviction_problems(), "free their disks, because they cannot read from"),
+        ):
+            for partition in sorted(failed)[:1]:
+                reason = f"{image.partition_name(partition)}: {failed[partition]}"
+                found.append(f"{len(failed)} partition(s) cannot {action} the remote store; {reason}")
         for partition in self.tiering.led:
             if (log := image.remote_log(partition)) is not None and (ranges := log.missing_ranges()):
                 lost = f"{image.partition_name(partition)} from offset {ranges[0][0]} to {ranges[-1][1] - 1}"
@@ -173,7 +176,7 @@ class TieredStorage:
     async def _marker_problem(self, store_id: str) -> str:
         if self._store is None:
             return NO_STORE
-        return store_id and await marker_problem(self._store, store_id, _ENABLE_SECONDS)
+        return store_id and str(await marker_error(self._store, store_id, _ENABLE_SECONDS) or "")
 
     async def _problem_of(self, broker: int, store_id: str) -> str:
         if broker == self._broker_id:

@@ -9,12 +9,14 @@ from flyq.host.filesystem import Buffer
 from flyq.host.object_store import ObjectStore, StoreUnavailable
 from flyq.model.remote_description import description_names
 from flyq.model.remote_log import object_end
-from flyq.remote.marker import marker_problem
+from flyq.remote.marker import MarkerLost, marker_error
 
 NO_STORE = "this broker has no storage.remote_url"
 _CHECK_VALID_SECONDS = 1.0
 _CHECK_SECONDS = 20.0
 """Shorter than other requests' deadline, so that health reports a store that hangs within 30 s."""
+OUTAGE_SECONDS = 2.0
+"""Checks must fail for this long, so that one failed request is not an outage."""
 _REMOVALS_AT_ONCE = 8
 
 
@@ -29,6 +31,7 @@ class CheckedStore:
 
     Attributes:
         problem: Why the last check of the marker failed, or an empty string.
+        is_out: Whether the checks keep failing, and none of them has found that the store lacks the marker (U15).
     """
 
     def __init__(self, store: ObjectStore | None, store_id: Callable[[], str]) -> None:
@@ -36,29 +39,40 @@ class CheckedStore:
         self._store_id = store_id
         self._lock = asyncio.Lock()
         self._checked_at = float("-inf")
+        self._outage_at: float | None = None
+        """While checks fail, the time from which that counts as an outage."""
         self.problem = ""
+        self.is_out = False
 
     async def check(self, max_age: float = _CHECK_VALID_SECONDS) -> ObjectStore:
         """Check the marker, or repeat the result of a request that was sent at most `max_age` seconds ago."""
         loop = asyncio.get_running_loop()
         oldest = loop.time() - max_age
         if self._store is None:
-            self.problem = NO_STORE
+            self.problem, self.is_out = NO_STORE, True
             raise StoreUnavailable(NO_STORE)
         if self._checked_at <= oldest:
             async with self._lock:
                 if self._checked_at <= oldest:
                     sent_at = loop.time()
-                    self.problem = await marker_problem(self._store, self._store_id(), _CHECK_SECONDS)
-                    # Those who have waited for a timeout need not wait for another.
-                    self._checked_at = loop.time() if self.problem else sent_at
+                    self._note(await marker_error(self._store, self._store_id(), _CHECK_SECONDS), sent_at, loop.time())
         if self.problem:
             raise StoreUnavailable(self.problem)
         return self._store
 
+    def _note(self, error: StoreUnavailable | None, sent_at: float, now: float) -> None:
+        if error is None:
+            self._outage_at = None
+        elif isinstance(error, MarkerLost):
+            self._outage_at = float("inf")
+        elif self._outage_at is None:
+            self._outage_at = sent_at + OUTAGE_SECONDS
+        self.problem, self.is_out = str(error or ""), self._outage_at is not None and now >= self._outage_at
+        self._checked_at = now if error else sent_at  # those who have waited for a timeout need not wait for another
+
     def forget(self) -> None:
         """Discard the last check, because the cluster has recorded another store."""
-        self._checked_at, self.problem = float("-inf"), ""
+        self._note(None, float("-inf"), float("-inf"))
 
     async def put(self, name: str, data: Buffer) -> None:
         """Store an object durably. The second check notices a mount that was lost after the first."""

@@ -1,4 +1,4 @@
-"""Compares one remote log with the store, and verifies its objects' contents (U14). It never changes the store.
+"""Compares one remote log with the store, and verifies its objects (U14, U15). It never changes the store.
 
 An object is durable before it has a row (U5), and loses its row before it is removed (U9). So it is lost only if it had
 a row before the request that missed it, and still has one in metadata that is current after that request.
@@ -7,9 +7,9 @@ a row before the request that missed it, and still has one in metadata that is c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
-from flyq.host.object_store import ObjectStore
+from flyq.host.object_store import ObjectStore, StoreUnavailable
 from flyq.host.pacing import Paced
 from flyq.model.errors import NotAvailable
 from flyq.model.messages.remote import BEYOND_END, MISSING
@@ -17,6 +17,7 @@ from flyq.model.remote_log import RemoteLog, RemoteObject, named_object, object_
 from flyq.records.object_format import BlockEntry, DamagedObject, UnknownVersion, check_block
 from flyq.remote.checked_store import CheckedStore
 from flyq.remote.findings import FaultList, Findings
+from flyq.remote.planner import Eviction
 from flyq.remote.reader import checked_index
 
 REQUESTS_PER_SECOND = 50
@@ -24,13 +25,14 @@ REQUESTS_PER_SECOND = 50
 _CONFIRMATIONS = 8
 """Some stores list new objects late. A listing is trusted once this many that it lacks cannot be read either."""
 _OBJECTS_READ_AT_ONCE = 3
+_INDEXES_READ_AT_ONCE = 16
 
 State = Callable[[], tuple[RemoteLog, int]]
 """Returns the remote log and the end of the leader's log. Raises `FlyqError` if either has been replaced."""
 
 
 class Comparison:
-    """Methods raise `StoreUnavailable` or `FlyqError`, and then leave the findings unchanged.
+    """Methods raise `StoreUnavailable` or `FlyqError`, and then leave the reported findings unchanged.
 
     `barrier` returns once this broker has applied all metadata that was committed before the call.
     """
@@ -40,6 +42,7 @@ class Comparison:
         self._barrier = barrier
         self._next_request_at = 0.0
         self._reads = asyncio.Semaphore(_OBJECTS_READ_AT_ONCE)
+        self._index_reads = asyncio.Semaphore(_INDEXES_READ_AT_ONCE)
 
     async def compare_listing(self, state: State, findings: Findings) -> RemoteLog:
         """Return the remote log that was compared."""
@@ -72,15 +75,16 @@ class Comparison:
         findings.listed, findings.beyond_end = [*missing, *beyond_end], {row.token for row in surplus}
         return log
 
-    async def verify_contents(self, state: State, findings: Findings, row: RemoteObject) -> bool:
-        """Read an object whole, and return whether it is intact or deleted."""
-        async with self._reads:
+    async def verify_contents(self, state: State, findings: Findings, row: RemoteObject, *, whole: bool = True) -> bool:
+        """Read an object, or only the index at its end. Return false if that reports it as damaged."""
+        async with self._reads if whole else self._index_reads:
             store = await self._store.check()
             try:
-                await _read(store, object_name(findings.prefix, row), row)
+                await _read(store, object_name(findings.prefix, row), row, whole)
             except UnknownVersion as error:
                 raise NotAvailable(f"the object with offset {row.base} cannot be verified: {error}") from None
             except (DamagedObject, FileNotFoundError):
+                findings.suspected.add(row)
                 await self._confirm()
                 is_reported = any(
                     fault.kind == MISSING and fault.from_offset <= row.base < fault.to_offset
@@ -89,8 +93,31 @@ class Comparison:
                 if row.end > state()[0].start and not is_reported:
                     findings.damaged.add(row)
                     return False
+            else:
+                if not whole:
+                    return True
+                findings.suspected.discard(row)
         findings.damaged.discard(row)
         return True
+
+    async def confirm_objects(
+        self, state: State, findings: Findings, eviction: Eviction, intact: set[RemoteObject]
+    ) -> bool:
+        """U15: return whether the store has the objects of an eviction now, or must be trusted during an outage.
+
+        `intact` keeps the objects that were read whole, so that another attempt does not repeat that.
+        """
+
+        async def read_whole(row: RemoteObject) -> None:
+            await self.verify_contents(state, findings, row)
+            intact.add(row)
+
+        intact.intersection_update(eviction.rows)
+        if not (eviction.is_urgent and self._store.is_out):
+            doubted = findings.suspected.intersection(eviction.rows).union(set(eviction.inherited) - intact)
+            await _all(map(read_whole, sorted(doubted)))
+            await _all(self.verify_contents(state, findings, row, whole=False) for row in eviction.rows)
+        return findings.suspected.isdisjoint(eviction.rows)
 
     async def _unreadable(self, prefix: str, rows: list[RemoteObject]) -> list[RemoteObject]:
         """Return `rows` without the newest objects that the store has after all."""
@@ -121,11 +148,17 @@ def _beyond_end(rows: list[RemoteObject], log: RemoteLog, log_end: int, findings
     return sorted(row for row in rows if row.end > max(log.end, log_end) or row.token in findings.beyond_end)
 
 
-async def _read(store: ObjectStore, name: str, row: RemoteObject) -> None:
+async def _read(store: ObjectStore, name: str, row: RemoteObject, whole: bool) -> None:
     async def read_block(entry: BlockEntry) -> None:
         check_block(await store.get(name, entry.position, entry.size), entry)
 
     index = checked_index(await store.get(name, row.size, row.index_size), row)
-    for error in await asyncio.gather(*map(read_block, index), return_exceptions=True):
-        if error is not None:
-            raise error
+    if whole:
+        await _all(map(read_block, index))
+
+
+async def _all(requests: Iterable[Awaitable[object]]) -> None:
+    """Raise an error once all have ended. A sign of loss outranks a failed request."""
+    errors = [it for it in await asyncio.gather(*requests, return_exceptions=True) if isinstance(it, BaseException)]
+    if errors:
+        raise min(errors, key=lambda error: isinstance(error, StoreUnavailable))

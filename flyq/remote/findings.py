@@ -40,6 +40,7 @@ class Findings:
         listed: The faults that the latest listing has shown.
         beyond_end: The tokens of its objects beyond the log's end. They stay reported when the log grows.
         damaged: The rows of the objects that were read and found damaged.
+        suspected: Those whose last read found them missing or damaged, even if that could not be confirmed.
     """
 
     def __init__(self, prefix: str) -> None:
@@ -47,6 +48,7 @@ class Findings:
         self.listed: list[RemoteFault] = []
         self.beyond_end: set[int] = set()
         self.damaged: set[RemoteObject] = set()
+        self.suspected: set[RemoteObject] = set()
 
     def faults(self, log: RemoteLog | None, url: str) -> list[RemoteFault]:
         """Return the faults that concern `log` as it is now, without deleted offsets."""

@@ -10,6 +10,10 @@ import asyncio
 from flyq.host.object_store import ObjectStore, StoreUnavailable
 
 
+class MarkerLost(StoreUnavailable):
+    """The store has answered that it lacks the marker, so it may also lack the objects (U15)."""
+
+
 def _name(store_id: str) -> str:
     return f"markers/{store_id}"
 
@@ -29,20 +33,20 @@ async def check_marker(store: ObjectStore, store_id: str) -> None:
         fault = "damaged"
     except FileNotFoundError:
         fault = "missing"
-    raise store.failure(
-        "marker",
+    reason = (
         f"{store.url}/{name} is {fault}, so this may not be the cluster's remote store; check storage.remote_url, and "
-        "that its file system is mounted",
+        "that its file system is mounted"
     )
+    raise MarkerLost(*store.failure("marker", reason).args)
 
 
-async def marker_problem(store: ObjectStore, store_id: str, seconds: float) -> str:
-    """Like `check_marker` with a time limit, but return the reason, or an empty string."""
+async def marker_error(store: ObjectStore, store_id: str, seconds: float) -> StoreUnavailable | None:
+    """Like `check_marker` with a time limit, but return the error."""
     try:
         async with asyncio.timeout(seconds):
             await check_marker(store, store_id)
     except TimeoutError:
-        return str(store.failure("marker", f"{store.url} gave no response in {seconds:g} s"))
+        return store.failure("marker", f"{store.url} gave no response in {seconds:g} s")
     except StoreUnavailable as error:
-        return str(error)
-    return ""
+        return error
+    return None

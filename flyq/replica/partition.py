@@ -261,7 +261,10 @@ class Partition(TieredPartition):
         self._check_open()
         start = None
         if self._retention().is_tiered:
-            self._check_offsets_are_new()
+            remote = self.remote_log
+            # A lost object stops the last step of U12 (U15), so it must be possible to give its records up.
+            if remote is None or not 0 <= before_offset <= remote.end == remote.skipped_to:
+                self._check_offsets_are_new()
             start = await self._context.require_tiering().raise_start(self.id, before_offset)
             # Replicas must not keep the records either, or they would be back if tiering were turned off.
             self._check_open()

@@ -1,4 +1,4 @@
-"""Decides when a leader compares its remote logs with the store, and keeps the findings (U14)."""
+"""Decides when a leader compares its remote logs with the store, and keeps the findings (U14, U15)."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAvailable, NotLeader, NotReady
 from flyq.model.ids import PartitionId
 from flyq.model.messages.remote import BEYOND_END, DAMAGED, MISSING, RemoteFault, VerifyRemoteLogResponse
-from flyq.model.remote_log import RemoteLog
+from flyq.model.remote_log import RemoteLog, RemoteObject
 from flyq.remote.checked_store import CheckedStore
 from flyq.remote.comparison import Comparison, State
 from flyq.remote.findings import Findings, describe
+from flyq.remote.planner import Eviction
 from flyq.remote.reader import RemoteReader
 from flyq.replica.directory import PartitionDirectory
-from flyq.replica.partition import Partition
 
 _log = logging.getLogger("flyq.remote")
 
@@ -41,7 +41,6 @@ class _Verified:
         self.findings = Findings(prefix)
         self.lock = asyncio.Lock()
         self.leader_epoch = -1
-        self.compared_in_epoch = -1
         self.due_at = 0.0
         self.retry_seconds = FIRST_RETRY_SECONDS
         self.failures = 0
@@ -75,7 +74,9 @@ class Verifier:
 
     def faults(self, partition: PartitionId) -> list[RemoteFault]:
         verified = self._logs.get(partition)
-        return [] if verified is None else verified.findings.faults(self._image().remote_log(partition), self._url)
+        if verified is None or not (verified.findings.listed or verified.findings.damaged):
+            return []
+        return verified.findings.faults(self._image().remote_log(partition), self._url)
 
     def problems(self) -> list[str]:
         """Describe the records that cannot be read."""
@@ -91,43 +92,30 @@ class Verifier:
             found.append(f"{len(failed)} partition(s) cannot be compared with the remote store: {failed[0]}")
         return found
 
-    def eviction_limit(self, partition: Partition, disk_low: bool) -> int | None:
-        """U15: return the offset from which the local records may be the only copy, or None if there is none."""
-        log, verified = partition.remote_log, self._logs.get(partition.id)
-        if log is None:
-            return None
-        if verified is None or verified.findings.prefix != log.prefix:
-            verified = _Verified(log.prefix)
-        is_compared = partition.leader_epoch in (verified.compared_in_epoch, log.opened_in_epoch)
-        if self._store.problem:
-            if not disk_low:
-                return log.start
-        elif not is_compared and verified.failures < _FAILURES_TO_REPORT:
-            return log.start
-        lost = [(row.base, row.end) for row in self._reader.damaged_rows(log.prefix)] if self._reader else []
-        if verified.findings.listed or verified.findings.damaged:
-            faults = verified.findings.faults(log, self._url)
-            lost += [(fault.from_offset, fault.to_offset) for fault in faults if fault.kind != BEYOND_END]
-        return min((first for first, end in lost if end > partition.local_start_offset), default=None)
+    def lost_ranges(self, partition: PartitionId) -> list[tuple[int, int]]:
+        """U15: return the first and next offsets of the objects that are known to be missing or damaged."""
+        lost = [(fault.from_offset, fault.to_offset) for fault in self.faults(partition) if fault.kind != BEYOND_END]
+        if self._reader is not None and (log := self._image().remote_log(partition)) is not None:
+            lost += [(row.base, row.end) for row in self._reader.damaged_rows(log.prefix)]
+        return lost
 
     def _described(self, *kinds: str) -> Iterator[str]:
-        for partition, verified in self._logs.items():
-            if verified.findings.listed or verified.findings.damaged:
-                yield from describe(self._image().partition_name(partition), self.faults(partition), kinds)
+        for partition in self._logs:
+            if faults := self.faults(partition):
+                yield from describe(self._image().partition_name(partition), faults, kinds)
 
     # -- requests -----------------------------------------------------------------------------------------
 
     async def verify(self, partition: PartitionId, offset: int) -> VerifyRemoteLogResponse:
         """See `VerifyRemoteLogRequest`. Raises `NotLeader`, `NotReady` or `NotAvailable`."""
         state = self._state_of(partition)
-        verified, leader_epoch = self._verified(partition, state()[0]), self._partitions.get(partition).leader_epoch
+        verified = self._verified(partition, state()[0])
         try:
             async with verified.lock:
                 if offset >= 0:
                     response = await self._read(state, verified, offset)
                 else:
                     response = await self._compare(state, verified)
-                    verified.compared_in_epoch = leader_epoch
         except StoreUnavailable as error:
             raise NotAvailable(str(error)) from None
         response.faults = verified.findings.faults(state()[0], self._url)  # a round may have discarded `verified`
@@ -136,6 +124,16 @@ class Verifier:
         self._log_faults(partition, verified, response.faults)
         response.faults += [RemoteFault(MISSING, *lost, 0, "") for lost in state()[0].missing_ranges()]
         return response
+
+    async def confirm(self, partition: PartitionId, eviction: Eviction, intact: set[RemoteObject]) -> bool:
+        """See `Comparison.confirm_objects`."""
+        state = self._state_of(partition)
+        if (log := state()[0]).prefix != eviction.prefix:
+            return False
+        verified = self._verified(partition, log)
+        if not (is_confirmed := await self._comparison.confirm_objects(state, verified.findings, eviction, intact)):
+            verified.due_at = 0.0  # the listing tells missing from damaged objects, and later notices a repair
+        return is_confirmed
 
     async def _compare(self, state: State, verified: _Verified) -> VerifyRemoteLogResponse:
         log = await self._comparison.compare_listing(state, verified.findings)
@@ -209,6 +207,8 @@ class Verifier:
         verified = self._verified(partition, log)
         if verified.leader_epoch != assigned.leader_epoch:
             verified.leader_epoch, verified.due_at = assigned.leader_epoch, 0.0
+            if log.opened_in_epoch == assigned.leader_epoch and not log.pages:  # its prefix is new
+                verified.schedule(soon=False)
         return verified if asyncio.get_running_loop().time() >= verified.due_at else None
 
     async def _compare_in_turn(self, partition: PartitionId, verified: _Verified, turns: asyncio.Semaphore) -> None:

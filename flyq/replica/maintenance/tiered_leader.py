@@ -1,7 +1,7 @@
 """Applies the planner's decisions to the leader of one tiered partition, for one leader epoch. No I/O.
 
 It evicts and appends holes through the replication engine, whose outputs the caller must execute. Everything else is
-returned as a command or an upload. A command may be lost, delayed or repeated (R6).
+returned as a command, an upload or an eviction to confirm. A command may be lost, delayed or repeated (R6).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from flyq.records.builder import hole_batch
 from flyq.records.header import parse_header
 from flyq.records.object_format import EncodedObject
 from flyq.remote import planner
-from flyq.remote.planner import Tiers, UploadPlanner
+from flyq.remote.planner import Eviction, Tiers, UploadPlanner
 from flyq.remote.upload import MAX_HOLE_OFFSETS, TooLittle, hole_object, read_object
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.outputs import Now
@@ -50,6 +50,12 @@ class TieredLeader:
         self._random_bits = random_bits
         self._uploads = UploadPlanner()
         self._has_repeated_markers = False
+        self._holes_from: int | None = None
+        self._skipped_to = 0
+        """The `end` for which only the eviction remains of U12."""
+        self._evicted_to = 0
+        """The log gets this start a little later."""
+        self._first_upload: int | None = None
 
     @property
     def is_current(self) -> bool:
@@ -66,10 +72,8 @@ class TieredLeader:
         # Until the log has the topic's latest settings, it may delete by the old ones, or not be tiered any more.
         return self.is_current and self._role.serving and self._replica.configured and self._log.config.tiered
 
-    def advance(
-        self, now: Now, disk_low: bool, eviction_limit: int | None = None
-    ) -> OpenRemoteLog | RemoteLogCommand | None:
-        """Evict what is due below `eviction_limit` (U15), and return the command to propose, if any.
+    def advance(self, now: Now, disk_low: bool) -> OpenRemoteLog | RemoteLogCommand | None:
+        """Let the local start follow deletions, and return the command to propose, if any.
 
         Raises the errors of `Leader.admit`.
         """
@@ -85,11 +89,32 @@ class TieredLeader:
             return AddRemoteObject(*self._fence(remote), missing)
         if planner.would_reuse_offsets(log, remote):
             return self._skip_uploaded_offsets(remote, now)
-        tiers = self._tiers(remote, now, disk_low)
-        is_uploading = self._uploads.next_upload(tiers) is not None
-        self._evict(planner.local_start(tiers, is_uploading=is_uploading, limit=eviction_limit), now)
-        start = planner.retention_start(tiers)
+        self._move_start(remote.start, now)
+        start = planner.retention_start(self._tiers(remote, now, disk_low))
         return self.deletion(remote, start) if start > remote.start else None
+
+    def next_eviction(self, now: Now, disk_low: bool, lost: Sequence[tuple[int, int]]) -> Eviction | None:
+        """Return the eviction that is due. For `lost`, see `planner.eviction_step`."""
+        log, remote = self._log, self.remote
+        if not self._is_active or remote is None:
+            return None
+        tiers, is_skipping = self._tiers(remote, now, disk_low), planner.would_reuse_offsets(log, remote)
+        if is_skipping:
+            target = remote.end if self._skipped_to == remote.end else 0
+        else:
+            target = planner.local_start(tiers, is_uploading=self._uploads.next_upload(tiers) is not None)
+        start, holes_from = max(log.log_start_offset, self._evicted_to), self._holes_from if is_skipping else None
+        offset, rows = planner.eviction_step(tiers, start, target, lost, holes_from)
+        if offset <= start:
+            return None
+        inherited = [row for row in rows if self._first_upload is None or row.base < self._first_upload]
+        return Eviction(remote.prefix, offset, rows, inherited, disk_low or is_skipping)
+
+    def evict(self, confirmed: Eviction, now: Now, disk_low: bool, lost: Sequence[tuple[int, int]]) -> None:
+        """Apply as much of an eviction as is still due."""
+        due = self.next_eviction(now, disk_low, lost)
+        if due is not None and due.prefix == confirmed.prefix:
+            self._move_start(min(due.offset, confirmed.offset), now)
 
     def deletion(self, remote: RemoteLog, start: int) -> RaiseRemoteStart:
         return RaiseRemoteStart(*self._fence(remote), start, self._epoch_before(start))
@@ -113,6 +138,8 @@ class TieredLeader:
 
     def addition(self, remote: RemoteLog, encoded: EncodedObject, now: Now) -> AddRemoteObject:
         """Name an object, and return the command to propose once it is durable (U5)."""
+        if self._first_upload is None:
+            self._first_upload = remote.end
         sizes = encoded.size, encoded.index_size
         row = RemoteObject(
             remote.end, encoded.next_offset, encoded.max_timestamp, now.wall_ms, *sizes, self._random_bits(63)
@@ -162,6 +189,8 @@ class TieredLeader:
         if remote.skipped_to < remote.end:
             return SkipRemoteOffsets(*self._fence(remote), remote.end)
         if (missing := remote.end - log.log_end_offset) > 0:
+            if self._holes_from is None:
+                self._holes_from = log.log_end_offset
             hole = hole_batch(0, min(missing, MAX_HOLE_OFFSETS) - 1, 0)
             self._engine.produce(self._replica.id, None, memoryview(hole), [(0, parse_header(hole))], ACKS_LEADER, now)
         elif remote.unmarked and not self._has_repeated_markers:
@@ -170,10 +199,11 @@ class TieredLeader:
                 role.markers.repeat(*transaction)
             self._engine.require_replica(self._replica.id).append_queued(now)
         elif log.high_watermark == log.log_end_offset:
-            self._evict(remote.end, now)
+            self._skipped_to = remote.end
         return None
 
-    def _evict(self, offset: int, now: Now) -> None:
-        offset = min(offset, self._log.high_watermark)  # a new leader's can be behind (C2)
-        if offset > self._log.log_start_offset:
-            self._engine.leader(self._replica.id).move_start(offset, now)
+    def _move_start(self, offset: int, now: Now) -> None:
+        """Also repeat an earlier move, which may have failed on a full disk."""
+        self._evicted_to = max(self._evicted_to, min(offset, self._log.high_watermark))  # which can be behind (C2)
+        if self._evicted_to > self._log.log_start_offset:
+            self._engine.leader(self._replica.id).move_start(self._evicted_to, now)

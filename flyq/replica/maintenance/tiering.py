@@ -1,7 +1,7 @@
-"""Uploads, evicts and deletes the records of the tiered partitions that this broker leads (U2 to U7, U12).
+"""Uploads, evicts and deletes the records of the tiered partitions that this broker leads (U2 to U7, U12, U15).
 
-Each partition has a task for its commands and one for its uploads, so retention never waits for the store. The
-latter reads the next object while earlier ones are sent, and records them in order.
+Each partition has a task for its commands, one for its evictions and one for its uploads, so retention never waits for
+the store. The last reads the next object while earlier ones are sent, and records them in order.
 """
 
 from __future__ import annotations
@@ -33,11 +33,12 @@ from flyq.model.remote_log import RemoteObject, object_name
 from flyq.model.tiered_config import is_tiered
 from flyq.records.object_format import EncodedObject
 from flyq.remote.checked_store import CheckedStore
-from flyq.remote.planner import would_reuse_offsets
+from flyq.remote.planner import Eviction, would_reuse_offsets
 from flyq.remote.upload import TooLittle
 from flyq.replica.context import ReplicaContext
 from flyq.replica.directory import PartitionDirectory
 from flyq.replica.driver import ReplicationDriver
+from flyq.replica.maintenance.remote_verification import Verifier
 from flyq.replica.maintenance.tiered_leader import TieredLeader
 from flyq.replica.partition import Partition
 
@@ -50,7 +51,9 @@ _UPLOADS_AT_ONCE = 3
 """Each holds an object in memory."""
 _COMMANDS_AT_ONCE = 32
 _MAX_RETRY_SECONDS = 8.0
+_CONFIRM_AGAIN_SECONDS = 1.0
 _RESTORE_WAIT_SECONDS = 5.0
+_FAILURES_TO_REPORT = 3
 
 
 class _Led:
@@ -62,6 +65,11 @@ class _Led:
         self.command: asyncio.Task[None] | None = None
         self.upload: asyncio.Task[None] | None = None
         self.problem = ""
+        self.eviction: asyncio.Task[None] | None = None
+        self.eviction_failures = 0
+        self.eviction_problem = ""
+        self.intact: set[RemoteObject] = set()
+        """See `Comparison.confirm_objects`."""
         self.seen: tuple[object, ...] = ()
         self.seen_watermark = -1
         self.visited_at = float("-inf")
@@ -82,7 +90,6 @@ class Tiering:
 
     `propose` returns once this broker has applied the command, or raises `FlyqError`. `on_abandoned` is called with the
     prefix of a remote log that was retired during an upload. `idle_seconds` is the interval between retention checks.
-    For `eviction_limit`, see `Verifier.eviction_limit`.
 
     Attributes:
         low_disks: The other brokers whose disks are low (S7). The broker keeps it current for `followers`.
@@ -97,7 +104,7 @@ class Tiering:
         propose: Callable[[Command], Awaitable[object]],
         on_abandoned: Callable[[str], None],
         idle_seconds: float,
-        eviction_limit: Callable[[Partition, bool], int | None],
+        verifier: Verifier,
     ) -> None:
         self._context = context
         self._driver = driver
@@ -106,7 +113,7 @@ class Tiering:
         self._propose = propose
         self._on_abandoned = on_abandoned
         self._idle_seconds = idle_seconds
-        self._eviction_limit = eviction_limit
+        self._verifier = verifier
         self._topics: Mapping[int, TopicState] | None = None
         self._led: dict[PartitionId, _Led] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -127,8 +134,13 @@ class Tiering:
         """Return the reason for each led partition whose last upload failed."""
         return {key: led.problem for key, led in self._led.items() if led.problem and led.leader.is_current}
 
+    def eviction_problems(self) -> dict[PartitionId, str]:
+        """Return the reason for each led partition whose objects repeatedly could not be confirmed (U15)."""
+        failing = (led for led in self._led.values() if led.eviction_failures >= _FAILURES_TO_REPORT)
+        return {led.partition.id: led.eviction_problem for led in failing if led.leader.is_current}
+
     async def wait_for_uploads(self, partition_id: PartitionId) -> None:
-        """Delay a restore's write while a replica's disk is low and uploads are due. Raises `NotReady`."""
+        """Delay a restore's write while a replica's disk is low and uploads or evictions are due. Raises `NotReady`."""
         partition = self._partitions.get(partition_id)
         if self._is_disk_low(partition) and (led := self._current(partition)) is not None:
             self._visit(led)
@@ -136,6 +148,9 @@ class Tiering:
                 await asyncio.wait((led.upload,), timeout=_RESTORE_WAIT_SECONDS)
             if led.upload is not None or led.leader.remote is None:
                 reason = led.problem or "its uploads are behind"
+                raise NotReady(f"a disk is low, and partition {led} cannot evict records: {reason}")
+            if led.eviction is not None and (await asyncio.wait((led.eviction,), timeout=_RESTORE_WAIT_SECONDS))[1]:
+                reason = led.eviction_problem or "the remote store has yet to confirm them"
                 raise NotReady(f"a disk is low, and partition {led} cannot evict records: {reason}")
 
     # -- DeleteRecords ------------------------------------------------------------------------------------
@@ -211,7 +226,8 @@ class Tiering:
         """A decision visits every segment, which would be wasted on most partitions in most rounds."""
         partition, remote = led.partition, led.leader.remote
         elapsed, is_low = self._context.clock.monotonic() - led.visited_at, self._is_disk_low(partition)
-        seen = remote and (remote.start, remote.end), partition.config, is_low, self._eviction_limit(partition, is_low)
+        store = bool(self._store.problem), self._store.is_out, self._verifier.lost_ranges(partition.id)
+        seen = remote and (remote.start, remote.end), partition.config, is_low, store
         has_grown = partition.last_stable_offset != led.seen_watermark
         is_settled = remote is not None and not would_reuse_offsets(partition.log, remote)
         pause = self._idle_seconds if not has_grown else 0 if is_low else min(_BUSY_VISIT_SECONDS, self._idle_seconds)
@@ -224,15 +240,16 @@ class Tiering:
         now, is_low = self._driver.now(), self._is_disk_low(led.partition)
         led.visited_at = now.seconds
         try:
-            command = led.leader.advance(now, is_low, self._eviction_limit(led.partition, is_low))
+            command = led.leader.advance(now, is_low)
         except FlyqError as error:  # holes cannot be appended now
             command = None
             _log.debug("%s cannot skip its uploaded offsets: %s", led, error.message)
         self._driver.execute_outputs()
-        if is_low and led.partition.log.has_deleted_segments:
-            self._context.maintenance_requested.set()  # which unlinks them
+        self._unlink_if_low(led)
         if command is not None and led.command is None:
             led.command = self._start(led, self._commit(led, command))
+        if led.eviction is None and self._next_eviction(led) is not None:
+            led.eviction = self._start(led, self._evict_all(led))
         if led.upload is None and led.leader.next_upload(now, is_low) is not None:
             led.upload = self._start(led, self._upload_all(led))
 
@@ -240,6 +257,8 @@ class Tiering:
         def done(task: asyncio.Task[None]) -> None:
             if led.command is task:
                 led.command = None
+            elif led.eviction is task:
+                led.eviction, led.seen = None, ()  # more may have become due
             else:
                 led.upload = None
             if not task.cancelled() and (error := task.exception()) is not None:
@@ -278,6 +297,38 @@ class Tiering:
         if isinstance(command, AddRemoteObject):
             base, end = command.row[:2]
             _log.error("the metadata has lost the remote objects of %s from offset %d to %d", led, base, end - 1)
+
+    # -- evictions ----------------------------------------------------------------------------------------
+
+    def _next_eviction(self, led: _Led) -> Eviction | None:
+        """Return the eviction that is due, unless it must wait for the store."""
+        lost = self._verifier.lost_ranges(led.partition.id)
+        due = led.leader.next_eviction(self._driver.now(), self._is_disk_low(led.partition), lost)
+        if due is None or (self._store.problem and due.rows and not (due.is_urgent and self._store.is_out)):
+            led.eviction_failures, led.eviction_problem = 0, ""
+            return None
+        return due
+
+    async def _evict_all(self, led: _Led) -> None:
+        while (due := self._next_eviction(led)) is not None:
+            try:
+                if not await self._verifier.confirm(led.partition.id, due, led.intact):
+                    await asyncio.sleep(ROUND_SECONDS)
+                    continue
+            except (StoreUnavailable, FlyqError) as error:
+                led.eviction_failures, led.eviction_problem = led.eviction_failures + 1, str(error)
+                await asyncio.sleep(_CONFIRM_AGAIN_SECONDS)
+                continue
+            led.eviction_failures, led.eviction_problem = 0, ""
+            lost = self._verifier.lost_ranges(led.partition.id)
+            led.leader.evict(due, self._driver.now(), self._is_disk_low(led.partition), lost)
+            self._driver.execute_outputs()
+            await self._driver.runner.idle(led.partition.id)
+            self._unlink_if_low(led)
+
+    def _unlink_if_low(self, led: _Led) -> None:
+        if self._is_disk_low(led.partition) and led.partition.log.has_deleted_segments:
+            self._context.maintenance_requested.set()  # which unlinks them
 
     # -- uploads ------------------------------------------------------------------------------------------
 

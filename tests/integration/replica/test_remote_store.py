@@ -1,13 +1,15 @@
-"""Verifying, moving, leaving and giving up the remote store, also by the guide's procedures (U1, U14)."""
+"""Verifying, moving, leaving and giving up the remote store, also by the guide's procedures (U1, U14, U15)."""
 
 import asyncio
 import json
+import os
 import re
 import shutil
 import sys
 import textwrap
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -16,6 +18,7 @@ from flyq.app.config import StorageSection
 from flyq.broker import tiered_storage
 from flyq.broker.monitoring import health
 from flyq.model.errors import CorruptLog, InvalidConfig, InvalidRequest
+from flyq.remote import checked_store
 from flyq.replica.maintenance import remote_removal, remote_verification, tiering
 from tests.support.backup.backups import contents, produce
 from tests.support.brokers.evictions import enable_tiering, evict, partitions_of, raise_local_start, upload
@@ -35,6 +38,7 @@ def quick_rounds(monkeypatch):
     monkeypatch.setattr(remote_removal, "_ROUND_SECONDS", 0.02)
     monkeypatch.setattr(remote_verification, "ROUND_SECONDS", 0.02)
     monkeypatch.setattr(remote_verification, "FIRST_RETRY_SECONDS", 0.02)
+    monkeypatch.setattr(checked_store, "OUTAGE_SECONDS", 0.05)
     monkeypatch.setattr(tiered_storage, "_MARKER_INTERVAL_SECONDS", 0.05)
 
 
@@ -61,11 +65,17 @@ class Rig:
         """Let the leader decide once, and return the local start that results."""
         [partition], leaders = partitions_of(self.broker, "orders"), self.broker.core._running.tiered.tiering
         await until(lambda: partition.replica.leader.serving and partition.high_watermark == 6)
-        leaders.low_disks = set(partition.replica.state.replicas)
-        leaders._visit(leaders._current(partition))
-        leaders.low_disks = ()
+        with mock.patch.object(leaders, "_is_disk_low", return_value=True):
+            leaders._visit(led := leaders._current(partition))
+            await until(lambda: led.eviction is None, "the end of the eviction")
         await until(lambda: partition.replica.store.busy is None)
         return partition.local_start_offset
+
+    def spoil(self, fault):
+        """Lose or damage the object of offsets 2 and 3, and return a function that repairs it."""
+        original = (path := self.objects()[1]).read_bytes()
+        path.unlink() if fault == "missing" else path.write_bytes(original[:70] + b"?" + original[71:])
+        return lambda: path.write_bytes(original)
 
     def objects(self):
         return sorted(self.store.glob("*/*/*/0*-*-*"))
@@ -210,11 +220,10 @@ async def test_a_lost_store_is_given_up_once_no_topic_uses_it(tmp_path):
 async def test_the_only_copy_of_a_record_is_not_evicted(tmp_path, fault):
     async with started(tmp_path) as rig:
         await rig.fill_both_tiers()
-        expected, original = await contents(rig.client), (path := rig.objects()[1]).read_bytes()
-        path.unlink() if fault == "missing" else path.write_bytes(original[:70] + b"?" + original[71:])
+        expected, repair = await contents(rig.client), rig.spoil(fault)
         await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]), contents=True)
         assert await rig.local_start_on_a_low_disk() == 2 and await contents(rig.client) == expected
-        path.write_bytes(original)
+        repair()
         await until(lambda: not rig.failures(), "the end of the report")
         assert await rig.local_start_on_a_low_disk() == 6
 
@@ -230,26 +239,51 @@ async def test_the_rest_of_an_object_that_a_read_has_missed_is_not_evicted(tmp_p
         assert await rig.local_start_on_a_low_disk() == 1
 
 
-async def test_a_new_leader_compares_before_it_evicts(tmp_path, monkeypatch):
+async def test_an_object_that_is_lost_after_its_upload_is_noticed_before_its_eviction(tmp_path):
+    async with started(tmp_path) as rig:
+        configs = {"remote.storage.enable": True, "segment.bytes": 4096, "retention.ms": -1}
+        await rig.admin.create_topics({"orders": {"num_partitions": 1, "configs": configs}})
+        async with rig.client.producer() as producer:
+            for _ in range(6):
+                await producer.send_and_wait("orders", os.urandom(2100))
+        [partition] = partitions_of(rig.broker, "orders")
+        await until(lambda: partition.remote_log and partition.remote_log.end == 6, "the uploads")
+        await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
+        rig.spoil("missing")
+        await rig.admin.alter_configs("orders", {"local.retention.bytes": 0})
+        await until(lambda: "are missing from the remote store: offsets 2 to 3" in str(rig.failures()), "the report")
+        assert await rig.local_start_on_a_low_disk() == 2 and len((await contents(rig.client))[2]) == 6
+
+
+@pytest.mark.parametrize("fault", ["missing", "damaged"])
+async def test_a_new_leader_finds_a_loss_again_before_it_evicts(tmp_path, monkeypatch, fault):
     async with started(tmp_path) as rig:
         await rig.fill_both_tiers()
-        rig.objects()[1].unlink()
+        rig.spoil(fault)
     monkeypatch.setattr(remote_verification, "ROUND_SECONDS", 600)
     async with started(tmp_path) as rig:
         await until(lambda: partitions_of(rig.broker, "orders"))
-        assert await rig.local_start_on_a_low_disk() == 0
-        await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
-        assert await rig.local_start_on_a_low_disk() == 2
+        assert await rig.local_start_on_a_low_disk() == 2 and "offsets 2 to 3" in rig.failures()[0]
 
 
-async def test_in_an_outage_only_a_low_disk_evicts(tmp_path):
+async def test_in_an_outage_only_a_low_disk_evicts(tmp_path, monkeypatch):
     async with started(tmp_path) as rig:
         await rig.fill_both_tiers()
-        shutil.rmtree(rig.store / "markers")
-        await until(rig.failures, "the outage")
-        [partition], verifier = partitions_of(rig.broker, "orders"), rig.broker.core._running.tiered.verifier
-        assert verifier.eviction_limit(partition, False) == 0
+        [partition], tiered = partitions_of(rig.broker, "orders"), rig.broker.core._running.tiered
+        monkeypatch.setattr(partition._context.remote.store._backend, "_get", mock.Mock(side_effect=TimeoutError))
+        await until(lambda: tiered.store.is_out, "the outage")
+        monkeypatch.setattr("flyq.remote.planner.eviction_due", lambda tiers: 6)
+        assert tiered.tiering._next_eviction(tiered.tiering._current(partition)) is None
         assert await rig.local_start_on_a_low_disk() == 6
+
+
+async def test_a_store_that_has_lost_its_marker_is_not_an_outage(tmp_path):
+    async with started(tmp_path) as rig:
+        await rig.fill_both_tiers()
+        shutil.rmtree(rig.store)
+        failed = partitions_of(rig.broker, "orders")[0]._context.remote.store.failed_requests
+        await until(lambda: failed["marker"] >= 2, "two checks")
+        assert await rig.local_start_on_a_low_disk() == 0 and len((await contents(rig.client))[2]) == 6
 
 
 async def test_a_verification_keeps_its_findings_while_the_background_work_starts(rig, monkeypatch):

@@ -117,6 +117,25 @@ async def test_a_retry_does_not_duplicate_a_batch_that_only_the_store_has(site):
             await site.send(b"second", 1)
 
 
+async def test_skipping_offsets_keeps_the_only_copy_of_a_record_until_it_is_deleted(site):
+    async with site.running(keep_as="early"):
+        await enable_tiering(site.broker, "orders")
+        await site.send(b"first", 0)
+        await upload(site.broker, site.partition, 1, 1000)
+    async with site.running():
+        await site.send(b"second", 1)
+        await upload(site.broker, site.partition, 2, 1000)
+    min(site.directory.glob("store/*/*/*/0*")).unlink()
+    site._serves = lambda: site.partition.high_watermark == 2
+    async with site.running(log="early"):
+        tiered = site.broker.core._running.tiered
+        await until(lambda: tiered.problems() and tiered.tiering._current(site.partition).leader._skipped_to)
+        assert site.partition.local_start_offset == 0 and not Site._serves(site)
+        await site.client.admin.delete_records({ORDERS: 1})
+        await until(lambda: Site._serves(site), "the leader")
+        assert await site.values() == [b"second"]
+
+
 async def test_a_backup_has_the_outcomes_of_uploaded_transactions_whose_markers_were_lost(site, tmp_path, monkeypatch):
     async with site.running(keep_as="early"):
         await enable_tiering(site.broker, "orders")

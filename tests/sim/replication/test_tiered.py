@@ -25,6 +25,6 @@ def test_every_mutant_applies() -> None:
 
 @pytest.mark.heavy
 @pytest.mark.interpreted
-@pytest.mark.parametrize("name", [name for name in MUTANTS if name.startswith(("u3", "u6", "u7", "u9"))])
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name.startswith(("u3", "u6", "u7", "u9", "u15"))])
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, 0, 60) is not None

@@ -1,4 +1,4 @@
-"""Tiered topics in the replication simulation (U2 to U7, U9, U12).
+"""Tiered topics in the replication simulation (U2 to U7, U9, U12, U15).
 
 Brokers run `TieredLeader` and the metadata commands. This module models their asynchronous driver, and a store whose
 requests take effect late, or although they have failed. The oracle compares objects with the committed batches.
@@ -59,7 +59,7 @@ RETRY_SECONDS = 0.2
 
 @contextmanager
 def small_objects() -> Iterator[None]:
-    with patch.object(planner, "OBJECT_BYTES", OBJECT_BYTES), patch.object(planner, "MIN_REMAINDER_BYTES", 200):
+    with patch.multiple(planner, OBJECT_BYTES=OBJECT_BYTES, MIN_REMAINDER_BYTES=200, STEP_OBJECTS=3):
         yield
 
 
@@ -70,11 +70,16 @@ def is_gated(node: Node, partition: PartitionId) -> bool:
 
 
 class Store:
-    """`objects` holds the batches of each object by name."""
+    """`objects` holds the batches of each object by name.
+
+    Until the faults end, any request for a `missing` object fails, and so does reading a `damaged` one whole.
+    """
 
     def __init__(self, world: TieredWorld) -> None:
         self._world = world
         self.objects: dict[str, list[Batch]] = {}
+        self.missing: set[str] = set()
+        self.damaged: set[str] = set()
         self.failure_rate = 0.0
         self.delay = 0.01
 
@@ -107,6 +112,8 @@ class _Led:
         self.leader = leader
         self.propose_at = self.remove_at = 0.0
         self.sending: list[AddRemoteObject] = []
+        self.is_confirming = False
+        self.lost: set[RemoteObject] = set()
 
 
 class TieredNode(Node):
@@ -148,11 +155,51 @@ class TieredNode(Node):
             led.propose_at = world.now + RETRY_SECONDS
             world.oracle.decided(self, partition, command)
             world.propose(self.id, command)
+        if not led.is_confirming:
+            self._confirm(partition, led)
         if len(led.sending) < 3:
             self._upload(partition, led)
         if (remote := led.leader.remote) is not None and world.now >= led.remove_at:
             led.remove_at = world.now + RETRY_SECONDS
             self._remove_deleted(remote.prefix, remote.start)
+
+    def _lost_ranges(self, led: _Led) -> list[tuple[int, int]]:
+        return [] if self.world.healing else [row[:2] for row in led.lost]
+
+    def _confirm(self, partition: PartitionId, led: _Led) -> None:
+        world, store = self.world, self.world.store
+        if (due := led.leader.next_eviction(self.now(), self.disk_low, self._lost_ranges(led))) is None:
+            return
+        lost = set()
+        for row in due.rows:
+            name = object_name(due.prefix, row)
+            is_faulty = name in store.missing or (name in store.damaged and row in due.inherited)
+            if name not in store.objects or (is_faulty and not world.healing):
+                lost.add(row)
+        intact = {object_name(due.prefix, row): row in due.inherited for row in due.rows if row not in lost}
+        delay, succeeded = store.request(lambda: None)
+        led.is_confirming = True
+        world.after(delay, self._evict, self.process_number, partition, led, due, intact if succeeded else None, lost)
+
+    def _evict(
+        self,
+        process_number: int,
+        partition: PartitionId,
+        led: _Led,
+        due: planner.Eviction,
+        intact: dict[str, bool] | None,
+        lost: set[RemoteObject],
+    ) -> None:
+        """`intact` says for each confirmed object whether it was read whole. It is None if a request has failed."""
+        led.is_confirming = False
+        if process_number != self.process_number or self.state != UP or intact is None:
+            return
+        led.lost |= lost
+        self.world.counts["eviction refused"] += bool(lost)
+        if not lost:
+            self.world.oracle.confirmed.setdefault((self.id, partition), {}).update(intact)
+            led.leader.evict(due, self.now(), self.disk_low, self._lost_ranges(led))
+            self.flush_outputs()
 
     def _remove_deleted(self, prefix: str, start: int | None) -> bool:
         store = self.world.store
@@ -177,6 +224,7 @@ class TieredNode(Node):
         name = object_name(command.prefix, RemoteObject(*command.row))
         delay, succeeded = store.request(store.put, name, list(split(encoded.data[: encoded.size])))
         led.sending.append(command)
+        self.world.oracle.uploaders[name] = self.id, command.leader_epoch
         self.world.after(delay, self._record, self.process_number, led, command, succeeded)
 
     def _record(self, process_number: int, led: _Led, command: AddRemoteObject, proposes: bool) -> None:
@@ -232,6 +280,11 @@ class TieredOracle(Oracle):
         super().__init__(world)
         self.untiered_starts: dict[PartitionId, dict[str | None, int]] = {}
         """By the prefix that a leader knew, the highest local start that it has set."""
+        self.confirmed: dict[tuple[int, PartitionId], dict[str, bool]] = {}
+        """The objects that each broker has found in the store, and whether it has read them whole."""
+        self._checked_starts: dict[PartitionId, int] = {}
+        self.uploaders: dict[str, tuple[int, int]] = {}
+        """The broker and leader epoch of each upload."""
 
     def decided(self, node: Node, partition: PartitionId, command: Command) -> None:
         """Check a leader's decision against the logs as they are now."""
@@ -270,7 +323,20 @@ class TieredOracle(Oracle):
         starts[prefix] = max(starts.get(prefix, 0), step.offset)
         if remote is not None:
             assert step.offset <= remote.end, f"U6: broker {node.id} evicts {partition} to {step.offset} > {remote.end}"
+            self._check_confirmed(node, partition, remote, step)
             self.world.counts["evicted"] += 1
+
+    def _check_confirmed(self, node: Node, partition: PartitionId, remote: RemoteLog, step: MoveStart) -> None:
+        """A start that an earlier leader has set, and that this one adopts (L16), needs no second confirmation."""
+        log, confirmed = node.log(partition), self.confirmed.get((node.id, partition), {})
+        start = max(log.log_start_offset, remote.start, self._checked_starts.get(partition, 0))
+        self._checked_starts[partition] = max(start, step.offset)
+        for batch in self.observe(node, partition).by_base.values():
+            if start < batch.end <= step.offset and not parse_header(batch.data).is_hole:
+                name = object_name(remote.prefix, remote.object_at(batch.end - 1))
+                assert name in confirmed, f"U15: broker {node.id} evicts {name} without a confirmation"
+                is_own = self.uploaders[name] == (node.id, step.leader_epoch)
+                assert is_own or confirmed[name], f"U15: broker {node.id} evicts the inherited {name} unread"
 
     def committed(self, outcome: Outcome) -> None:
         super().committed(outcome)
@@ -354,7 +420,7 @@ class TieredFaults(Faults):
     def __init__(self, world: TieredWorld) -> None:
         super().__init__(world)
         self.add_frequent(self.change_store_quality)
-        for kind in (self.lower_disk, self.toggle_tiering, self.repeat_command, self.power_cut_many):
+        for kind in (self.lower_disk, self.toggle_tiering, self.repeat_command, self.power_cut_many, self.lose_object):
             if self.rng.random() < 0.5:
                 self.add_frequent(kind)
 
@@ -377,6 +443,10 @@ class TieredFaults(Faults):
     def change_store_quality(self) -> None:
         self.world.store.failure_rate = self.rng.choice((0, 0, 0.3, 1))
         self.world.store.delay = self.rng.choice((0.01, 0.1, 1.0))
+
+    def lose_object(self) -> None:
+        if names := list(self.world.store.objects)[-5:]:
+            self.rng.choice((self.world.store.missing, self.world.store.damaged)).add(self.rng.choice(names))
 
     def lower_disk(self) -> None:
         if isinstance(node := self.any_node(), TieredNode):
@@ -450,6 +520,8 @@ class TieredFaults(Faults):
             unsent = [b for b in world.oracle.observe(node, state.id).by_base.values() if b.base >= remote.end]
             if sum(len(batch.data) for batch in unsent) >= OBJECT_BYTES:
                 problems.append((state.id, "U4: uploads have stopped"))
+            if node.led.get(state.id) and node.led[state.id].leader.next_eviction(node.now(), node.disk_low, ()):
+                problems.append((state.id, "U15: evictions have stopped"))
             if any(object_end(remote.prefix, name) <= remote.start for name in world.store.names(remote.prefix)):
                 problems.append((state.id, "U9: deleted objects remain"))
         return problems

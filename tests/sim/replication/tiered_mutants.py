@@ -43,6 +43,11 @@ MUTANTS: dict[str, Edit | FunctionEdit] = {
     "u12_another_epoch_serves": FunctionEdit(planner.would_reuse_offsets, "epoch >= 0 and", "False and"),
     "u12_producers_continue": Edit(Leader, "admit", "remote.skipped_to:", "False:"),
     "u12_a_stale_tail_is_uploaded": FunctionEdit(planner.stale_tail_end, "if epoch < 0 or", "if True or"),
+    "u15_evicts_more_than_was_confirmed": Edit(
+        TieredLeader, "evict", "min(due.offset, confirmed.offset)", "due.offset"
+    ),
+    "u15_evicts_a_lost_object": FunctionEdit(planner.eviction_step, "return row.base, rows", "continue"),
+    "u15_trusts_inherited_objects": Edit(TieredLeader, "next_eviction", "rows, inherited,", "rows, [],"),
 }
 
 

@@ -135,11 +135,37 @@ def test_only_a_local_limit_that_is_exceeded_evicts(limits, due):
     assert planner.eviction_due(tiers([30], [0, 10, 20, 30, 40], timestamp=NOW - 2 * HOUR, **limits)) == due
 
 
-@pytest.mark.parametrize(("limit", "start"), [(None, 32), (16, 16), (40, 32)])
-def test_eviction_stops_at_its_limit(limit, start):
-    assert planner.local_start(tiers([16, 32], [0, 50], disk_low=True), is_uploading=False, limit=limit) == start
+@pytest.mark.parametrize(
+    ("start", "target", "options", "offset", "ends"),
+    [
+        (0, 48, {}, 48, [16, 32, 48]),
+        (16, 32, {}, 32, [32]),
+        (20, 33, {}, 33, [32, 48]),
+        (0, 48, {"lost": [(16, 32)]}, 16, [16]),
+        (32, 48, {"lost": [(16, 32)]}, 48, [48]),
+        (0, 48, {"lost": [(16, 32)], "holes_from": 16}, 48, [16]),
+        (0, 48, {"lost": [(16, 32)], "holes_from": 17}, 16, [16]),
+        (20, 48, {"lost": [(16, 32)], "holes_from": 20}, 48, []),
+    ],
+)
+def test_an_eviction_needs_the_objects_of_its_records(start, target, options, offset, ends):
+    found, rows = planner.eviction_step(tiers([16, 32, 48], [0, 50]), start, target, **{"lost": (), **options})
+    assert (found, [row.end for row in rows]) == (offset, ends)
 
 
-def test_the_local_start_follows_a_deletion():
-    kept = tiers([16, 32], [0, 20, 40])
-    assert planner.local_start(kept._replace(remote=kept.remote.with_start(5)), is_uploading=False) == 5
+def test_a_small_eviction_spans_segments():
+    assert planner.eviction_step(tiers([2, 4, 6], [0, 2, 4, 6]), 0, 6, ())[0] == 6
+
+
+def test_an_eviction_stops_at_lost_rows():
+    both = tiers([16], [0, 50])
+    remote = both.remote.with_object(RemoteObject(16, 32, 0, 0, 0, 0, 0), (), False)
+    assert planner.eviction_step(both._replace(remote=remote), 0, 32, ())[0] == 16
+
+
+@pytest.mark.parametrize("limit", ["STEP_OBJECTS", "STEP_BYTES"])
+@pytest.mark.parametrize(("target", "offset"), [(48, 20), (18, 18)])
+def test_a_large_eviction_proceeds_by_segments(monkeypatch, limit, target, offset):
+    monkeypatch.setattr(planner, limit, 1)
+    found, rows = planner.eviction_step(tiers([16, 32, 48], [0, 20, 40, 50]), 0, target, ())
+    assert (found, len(rows)) == (offset, 2)
