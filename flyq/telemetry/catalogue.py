@@ -224,7 +224,8 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "Age of a group's first uncommitted record; reported by the partition leader", _GROUP_PARTITION,
                "above 300"),
         Metric("flyq_consumer_group_wait_seconds", GAUGE,
-               "The time lag, counted from the record's arrival where that is known; absent for a stopped group",
+               "The time lag, counted from the record's arrival where that is known; absent for a stopped group, "
+               "unless it is late and the timestamp hides that",
                ("group", "topic"), "above 300"),
         Metric("flyq_consumer_group_catching_up", GAUGE,
                "1 for a new group or queue that is over five minutes behind, until it stops gaining; otherwise absent",

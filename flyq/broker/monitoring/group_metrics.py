@@ -89,6 +89,8 @@ class GroupMetrics:
                     usages[*labels, str(row.usage)] = 1
                     if row.wait_seconds is not None:
                         waits[labels] = max(waits.get(labels, 0.0), row.wait_seconds)
+                elif row.hidden_wait_seconds:  # the alert would otherwise trust a timestamp from the future
+                    waits[labels] = max(waits.get(labels, 0.0), row.hidden_wait_seconds)
             if number % _ROWS_PER_YIELD == 0:
                 yield None
         missed = dict.fromkeys(ratios, 0)

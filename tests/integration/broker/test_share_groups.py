@@ -206,6 +206,22 @@ async def test_undelivered_jobs_that_are_removed_are_counted_without_workers(bro
         await until(lambda: not broker.core._services.queues._driver.leader.shares)
 
 
+async def test_a_retrying_job_has_the_kind_of_its_last_error(broker, client, join):
+    async def last_errors():
+        return {job.offset: job.last_error for job in (await client.admin.queue_jobs("g", state="retrying")).jobs}
+
+    async def both_retry():
+        return len(found := await last_errors()) == 2 and found
+
+    await client.admin.create_topics(["t"])
+    await client.producer().send_many("t", values(2))
+    member = await join(broker)
+    await member.acknowledge(await member.take(1), sh.RELEASE, 3_600_000)
+    await client.admin.alter_group("g", {"share.record.lock.duration.ms": "1s"})
+    await member.take(1)
+    assert await until(both_retry) == {0: "released", 1: "expired"}
+
+
 @pytest.mark.slow
 async def test_a_limited_list_has_the_longest_running_jobs_of_all_partitions(broker, client, join):
     await client.admin.create_topics({"t": {"num_partitions": 3}})

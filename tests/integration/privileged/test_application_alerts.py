@@ -19,6 +19,7 @@ from flyq.cli.root import run
 from flyq.host.ports import free_ports
 from flyq.model.group_lag import GROUP_LATE_SECONDS
 from tests.compat.versions import CURRENT, RELEASES, shared_release
+from tests.support.applications.misleading_lag import AHEAD, FAULTY, HEALTHY, NEW, MisleadingApplications
 from tests.support.applications.monitored import NEW_POD, OLD_POD, Applications
 from tests.support.brokers.pages import page
 from tests.support.kafka.listener import kafka_broker
@@ -42,6 +43,7 @@ SCHEDULED = {
     **{queue: f"{queue}.default" for queue in DJANGO_QUEUES},
 }
 """The topic of each queue with a schedule."""
+CATCHING_UP = dict.fromkeys(NEW, "is catching up")
 
 
 def configure(directory, broker, exporter_port, relay_ports):
@@ -63,8 +65,9 @@ def configure(directory, broker, exporter_port, relay_ports):
 
 
 class Site:
-    def __init__(self, broker, applications, server, capfd):
-        self.broker, self.applications, self.server, self._capfd = broker, applications, server, capfd
+    def __init__(self, broker, applications, misleading, server, capfd):
+        self.broker, self.applications, self.misleading = broker, applications, misleading
+        self.server, self._capfd = server, capfd
 
     async def query(self, expression):
         try:
@@ -82,6 +85,29 @@ class Site:
         """Return the subjects of the problems, and those of the notices."""
         health = json.loads(await page(self.broker.address, "/v1/cluster/health?lag=1"))
         return [{row["what"].split()[-1] for row in health.get(key, ())} for key in ("reasons", "notices")]
+
+    async def check_information(self, expected):
+        """Wait until the overview and `doctor` have each group's text, and check that neither calls it a problem."""
+
+        def lacking(rows, field):
+            found = [(row["what"].split()[-1], row[field]) for row in rows]
+            return [
+                name for name, text in expected.items() if not any(name == it and text in seen for it, seen in found)
+            ]
+
+        async def lacking_in_overview():
+            self.misleading.check_running()
+            health = json.loads(await page(self.broker.address, "/v1/cluster/health?lag=1"))
+            assert health["reasons"] == []
+            return lacking(health.get("notices", ()), "reason")
+
+        async def is_complete():
+            return not await lacking_in_overview()
+
+        await until(is_complete, details=lacking_in_overview, **WAIT)
+        code, findings = await self.doctor()
+        information = [row for row in json.loads(findings)["findings"] if row["severity"] == "info"]
+        assert (code, lacking(information, "seen")) == (0, []), findings
 
     async def doctor(self):
         self._capfd.readouterr()
@@ -116,13 +142,15 @@ async def site(prometheus, build_once, tmp_path, monkeypatch, capfd):
         kafka_broker(tmp_path, storage=StorageSection(reserve_bytes=0, housekeeping_interval_ms=500)) as broker,
         flyq.connect(broker.address) as client,
         contextlib.aclosing(Applications(broker, client, tmp_path, versions)) as applications,
+        contextlib.aclosing(MisleadingApplications(broker, client)) as misleading,
         CURRENT.spawn("flyq", "exporter", "--interval=2s", "-b", broker.address, f"--listen=127.0.0.1:{port}"),
     ):
+        await misleading.start()
         await applications.start(django_python)
         await wait_until_working(applications, client)
         config = configure(tmp_path, broker, port, applications.relay_ports)
         async with Prometheus(prometheus.prometheus, config, tmp_path / "prometheus") as server:
-            site = Site(broker, applications, server, capfd)
+            site = Site(broker, applications, misleading, server, capfd)
             scraped = "sum(flyq_outbox_relay_active) == 2 and count(kafka_consumergroup_lag) and count(flyq_queue_jobs)"
             await until(lambda: site.query(scraped), **WAIT)
             yield site
@@ -137,17 +165,20 @@ async def test_healthy_applications_raise_no_alert(site):
         assert not re.search("does not read|beyond the end|keep failing", findings), findings
         await asyncio.sleep(LATE_SECONDS / 3)
     site.applications.check_running()
+    await site.check_information(CATCHING_UP)
     assert await site.alerts() == set()
     uncommitted = {group for group in site.applications.groups if "uncommitted" in group}
     assert await site.alerts("info") == {("FlyqGroupWithoutCommits", group) for group in uncommitted}
-    assert notices >= {OLD_POD, *uncommitted}
+    assert notices >= {OLD_POD, *uncommitted} and notices.isdisjoint((AHEAD, *HEALTHY))
     for group in ("look", "current-dropped", "released-dropped", "kafka-dropped"):
         assert json.loads(await page(site.broker.address, f"/v1/groups/{group}"))["missed_records"]
 
 
 @pytest.mark.parametrize("failure", ["hang", "kill"])
 async def test_failing_applications_are_named(site, failure):
-    groups = {*site.applications.groups, *DJANGO_QUEUES, NEW_POD}
+    await site.misleading.add_faulty()
+    await site.check_information(CATCHING_UP | FAULTY)
+    groups = {*site.applications.groups, *DJANGO_QUEUES, NEW_POD, AHEAD, *NEW}
     outboxes = {it["group"] for it in await site.query('flyq_consumer_group_members{group=~"flyq-outbox-.+"}')}
     assert len(outboxes) == 2
     late = {group for group in groups if "uncommitted" not in group}
@@ -160,6 +191,7 @@ async def test_failing_applications_are_named(site, failure):
     alerts |= {("FlyqGroupLate", group) for group in late} | {("FlyqGroupWithoutMembers", "kafka-manual")}
     alerts |= {("FlyqGroupStuck", group) for group in ("kafka-manual", "current-old", NEW_POD)}
     getattr(site.applications, failure)()
+    getattr(site.misleading, failure)()
 
     async def missing():
         problems, notices = await site.overview()
@@ -173,4 +205,4 @@ async def test_failing_applications_are_named(site, failure):
         patch.setattr("flyq.cli.doctor.cluster.abbreviate", ", ".join)
         code, findings = await site.doctor()
     assert (code, [name for name in late | named if name not in findings]) == (10, [])
-    assert [alert for alert in await site.alerts() if alert[1] in ("look", OLD_POD)] == []
+    assert [alert for alert in await site.alerts() if alert[1] in ("look", OLD_POD, *HEALTHY, *FAULTY)] == []

@@ -134,6 +134,7 @@ async def test_a_future_timestamp_does_not_hide_a_stuck_group(site, kind):
             await site.wait()
         assert await site.severities() == [WARNING]
     assert site.metric("flyq_consumer_group_lag_seconds") == [0, 0]
+    assert max(site.metric("flyq_queue_wait_seconds" if kind == "queue" else "flyq_consumer_group_wait_seconds")) > 300
 
 
 async def test_an_old_offset_without_a_record_does_not_age_the_next_record(site):
