@@ -9,7 +9,7 @@ from flyq.model import reasons
 from flyq.model.units import short_seconds
 
 if TYPE_CHECKING:
-    from flyq.model.messages.cluster import BrokerDescription
+    from flyq.model.messages.cluster import BrokerDescription, PartitionDescription
 
 Cause: TypeAlias = Literal["", "disk", "cpu", "network"]
 """The likely reason why a broker is slow; empty if it is not."""
@@ -20,6 +20,8 @@ SUSPENSION_SECONDS: Final = 3600
 CANCELLED: Final = "cancelled"
 INEFFECTIVE: Final = "ineffective"
 """The reasons for a suspension."""
+LAG_SECONDS: Final = 2.5
+"""A follower that has not caught up for this long is reported as behind. It is half of replica.lag.time.max (L7)."""
 
 
 def needs_demoted(healthy_members: int, min_insync: int) -> bool:
@@ -33,8 +35,13 @@ def suspension_text(broker: BrokerDescription) -> str:
     return f"its automatic demotion is suspended for {short_seconds(broker.suspension_ms / 1000)}, because {why}"
 
 
-def slow_broker_notices(broker: BrokerDescription, brokers: Iterable[BrokerDescription]) -> list[tuple[str, str]]:
-    """Return the code and text of each notice about one of the cluster's `brokers`."""
+def slow_broker_notices(
+    broker: BrokerDescription, brokers: Iterable[BrokerDescription], partitions: Iterable[PartitionDescription] = ()
+) -> list[tuple[str, str]]:
+    """Return the code and text of each notice about one of the cluster's `brokers`.
+
+    `partitions` are the unhealthy partitions, as their leaders describe them.
+    """
     command, notices = f"flyq admin brokers demote {broker.broker_id}", []
     if broker.slow:
         resource = "CPU" if broker.slow == "cpu" else broker.slow
@@ -50,7 +57,40 @@ def slow_broker_notices(broker: BrokerDescription, brokers: Iterable[BrokerDescr
         notices.append((reasons.SLOW_BROKER, "; ".join(parts)))
     if broker.demoted == OPERATOR:
         notices.append((reasons.BROKER_DEMOTED, f"an operator has demoted the broker; `{command} --cancel` returns it"))
+    if broker.demoted and notices and (backlog := _backlog_text(broker, partitions)):
+        code, text = notices.pop()  # the notice that states the demotion
+        notices.append((code, f"{text}. {backlog}"))
     return notices
+
+
+def _backlog_text(broker: BrokerDescription, partitions: Iterable[PartitionDescription]) -> str:
+    """Describe how far a demoted broker is behind, and what a second failure would cost (I26). Empty if it keeps up."""
+    behind = [
+        (partition, follower)
+        for partition in partitions
+        for follower in partition.followers
+        if follower.broker_id == broker.broker_id and not (follower.in_sync or follower.fenced)
+        if follower.lag_records > 0 and follower.caught_up_ms > LAG_SECONDS * 1000
+    ]
+    if not behind:
+        return ""
+    records = _count(sum(follower.lag_records for _, follower in behind), "record")
+    longest = short_seconds(max(follower.caught_up_ms for _, follower in behind) / 1000)
+    text = f"It is {records} behind in {_count(len(behind), 'partition')}, and has not caught up for {longest}"
+    at_risk = sum(len(partition.isr) == partition.min_insync for partition, _ in behind)
+    if not at_risk:
+        return text
+    setting = ", and broker.auto_demote = false prevents the next demotion" if broker.demoted == AUTOMATIC else ""
+    return (
+        f"{text}. If another broker fails, {_count(at_risk, 'partition')} can refuse writes with acks=all until this "
+        "backlog is copied or that broker returns. Move its replicas, or reduce the writes until it has caught up. "
+        f"After that, `flyq admin brokers demote {broker.broker_id} --cancel` slows producers to its speed{setting}; "
+        "see docs/operations/slow-broker.md#when-it-falls-behind"
+    )
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def _shared_place(broker: BrokerDescription, other: BrokerDescription) -> str:

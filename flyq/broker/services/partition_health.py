@@ -24,9 +24,7 @@ from flyq.model.reasons import (
     UNDER_MIN_ISR,
     UNDER_REPLICATED,
 )
-
-LAG_SECONDS = 2.5
-"""Half of replica.lag.time.max (L7): a follower that lags for this long is at risk of leaving the ISR."""
+from flyq.model.slow_broker import LAG_SECONDS
 
 
 class FollowerProgress(NamedTuple):

@@ -169,7 +169,7 @@ def brokers(facts: Facts) -> Iterator[Finding]:
         # Add the disk problems known from the cluster metadata, unless the broker has reported them itself.
         for code, observation in disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
             yield Finding(ERROR, code, f"broker {described.broker_id}", observation, "see the runbook")
-        for code, observation in slow_broker_notices(described, registered):
+        for code, observation in slow_broker_notices(described, registered, facts.partitions):
             yield Finding(INFO, code, f"broker {described.broker_id}", observation, "see the runbook")
         if described.suspension and not (described.slow or described.demoted):
             yield Finding(OK, codes.SLOW_BROKER, f"broker {described.broker_id}", suspension_text(described))

@@ -103,7 +103,7 @@ class RestCluster:
         document = {"healthy": not problems, "reasons": reasons, "counts": dict(counts)}
         if with_lag:
             document["lagging"] = _most_lagging(groups)
-        information = _slow_brokers(cluster) if with_lag else []
+        information = _slow_brokers(cluster, list(states.values())) if with_lag else []
         information += [_reason(subject, codes.CONSUMER_LAG, text) for subject, text in notices[:MAX_NOTICES]]
         if information:
             document["notices"] = information
@@ -262,11 +262,11 @@ def _retention_problems(
     ]
 
 
-def _slow_brokers(cluster: c.DescribeClusterResponse) -> list[dict[str, str]]:
+def _slow_brokers(cluster: c.DescribeClusterResponse, unhealthy: list[c.PartitionDescription]) -> list[dict[str, str]]:
     return [
         _reason(f"broker {broker.broker_id}", code, text)
         for broker in cluster.brokers
-        for code, text in slow_broker_notices(broker, cluster.brokers)
+        for code, text in slow_broker_notices(broker, cluster.brokers, unhealthy)
     ]
 
 

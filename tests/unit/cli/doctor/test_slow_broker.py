@@ -10,7 +10,7 @@ from flyq.cli.doctor.brokers import brokers
 from flyq.cli.doctor.cluster import partitions
 from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.model.messages.broker import LatencyInfo
-from flyq.model.messages.cluster import EndpointInfo, PartitionDescription, Problem
+from flyq.model.messages.cluster import EndpointInfo, FollowerInfo, PartitionDescription, Problem
 from flyq.telemetry.cells import HistogramCell
 from tests.support.cli.doctor import about, at, cluster
 
@@ -73,6 +73,35 @@ def test_a_suspension_is_shown_and_is_advice_only_while_the_broker_is_slow():
     assert "suspended for 1 m 30 s, because an operator" in advice.seen and "auto_demote" not in advice.seen
     shown, _ = findings(at(1, **suspended), about())
     assert "suspended for 1 m 30 s" in shown.seen and not shown.fails(strict=True)
+
+
+def demotion_notice(state, *followers, isr=(1, 2)):
+    """Return the only finding about broker 3. Each of `followers` is its lag in records and milliseconds."""
+    described = [
+        PartitionDescription("t", 1, n, 1, 1, 1, [*isr, 3], [*isr], min_insync=2, followers=[follower])
+        for n, follower in enumerate(FollowerInfo(3, lag_records=lag, caught_up_ms=ms) for lag, ms in followers)
+    ]
+    (finding,) = brokers(Facts(0, "", cluster=cluster(at(1), at(2), at(3, **state)), partitions=described))
+    assert finding.severity == "info"
+    return finding.seen
+
+
+@pytest.mark.parametrize("state", [{"demoted": "operator"}, {"demoted": "automatic", "slow": "network"}])
+def test_a_demoted_broker_that_falls_behind_is_reported_with_the_cost_of_a_second_failure(state):
+    seen = demotion_notice(state, (12_000, 90_000), (345, 3_000), (7, 20))
+    assert "It is 12,345 records behind in 2 partitions, and has not caught up for 1 m 30 s" in seen
+    assert "If another broker fails, 2 partitions can refuse writes" in seen and "demote 3 --cancel" in seen
+    assert ("auto_demote = false" in seen) == (state["demoted"] == "automatic")
+
+
+@pytest.mark.parametrize("follower", [(7, 20), (0, 90_000), (-1, -1)])
+def test_a_demoted_broker_that_keeps_up_or_whose_lag_is_unknown_is_not_called_behind(follower):
+    assert "behind" not in demotion_notice({"demoted": "operator"}, follower)
+
+
+def test_a_partition_with_a_spare_replica_is_not_at_risk():
+    seen = demotion_notice({"demoted": "operator"}, (1, 90_000), isr=(1, 2, 4))
+    assert "1 record behind in 1 partition," in seen and "refuse" not in seen
 
 
 def test_a_slow_host_is_named():
