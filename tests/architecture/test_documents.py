@@ -20,7 +20,7 @@ from flyq.storage.segment.retention import RETENTION_STRATEGIES
 from flyq.storage.segment.segment import DELETED_SUFFIX, SEGMENT_SUFFIXES
 from flyq.storage.segment.torn_tail import SAVED_TAIL_SUFFIX
 from tools import json_fields
-from tools.write_docs import FILES, PARTS, command_help, commands, contexts, plain_links, replaced, runbook
+from tools.write_docs import FILES, PARTS, command_help, commands, contexts, replaced
 
 pytestmark = pytest.mark.interpreted
 
@@ -40,25 +40,6 @@ def test_generated_parts_are_up_to_date(name: str) -> None:
 @pytest.mark.parametrize("file", list(FILES))
 def test_generated_files_are_up_to_date(file: str) -> None:
     assert (ROOT / file).read_text() == FILES[file](), f"run python tools/write_docs.py ({file})"
-
-
-@pytest.mark.parametrize(
-    ("text", "shown"),
-    [
-        ("a [proxy](operations/deploy.md#behind-nginx).", "a proxy (`docs/operations/deploy.md#behind-nginx`)."),
-        ("[`a`](#quorum), [b](../README.md)", "`a` (`docs/runbook.md#quorum`), b (`README.md`)"),
-        ("`[peer]` and [a](https://example.com/a)", "`[peer]` and a (`https://example.com/a`)"),
-    ],
-)
-def test_a_runbook_link_becomes_its_text_and_target(text: str, shown: str) -> None:
-    assert plain_links(text) == shown
-
-
-def test_the_dashboard_gets_no_markdown_links() -> None:
-    text = runbook()
-    assert "](" not in text
-    pages = re.findall(r"\(`(docs/[^`#]+)", text)
-    assert pages and all((ROOT / page).is_file() for page in pages)
 
 
 def test_every_command_is_documented() -> None:

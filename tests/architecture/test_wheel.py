@@ -69,6 +69,8 @@ def test_the_wheel_holds_the_package_and_nothing_else(dist: Path) -> None:
     in_source |= {str(p.relative_to(ROOT)) for p in (ROOT / "flyq/gateway/ui").rglob("*") if p.is_file()}
     assert {name for name in names if name.startswith("flyq/")} >= in_source
     assert "flyq/py.typed" in names
+    manual = {f"flyq/{page.relative_to(ROOT)}" for page in (ROOT / "docs").rglob("*.md")}
+    assert {name for name in names if name.startswith("flyq/docs/")} == manual
     assert any(name.endswith("licenses/LICENSE") for name in names)
     assert {name.split("/")[0] for name in names} == {"flyq", f"flyq-{__version__}.dist-info"}
 
@@ -203,6 +205,8 @@ def test_the_installed_command_works(installed: Path) -> None:
     assert Path(where).is_relative_to(installed)
     assert "segment_bytes" in run(installed / "bin" / "flyq", "config", "show")
     assert run(installed / "bin" / "flyq", "template", "flyq.service") == (ROOT / "deploy/flyq.service").read_text()
+    code = "from flyq.gateway.assets import _read_manual; print(*_read_manual())"
+    assert "operations/slow-broker.md" in run(installed / "bin" / "python", "-c", code).split()
 
 
 def test_the_package_is_typed_for_its_users(installed: Path, tmp_path: Path) -> None:

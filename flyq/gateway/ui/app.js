@@ -17,6 +17,7 @@ const PAGES = [
   ["transactions", "Transactions", "transactions"],
   ["compaction", "Compaction", "compaction"],
   ["activity", "Activity", "activity"],
+  ["manual", "Manual", "manual"],
 ];
 const DETAIL_PAGES = { topics: "topic", groups: "group", "dead-letters": "letters" };
 

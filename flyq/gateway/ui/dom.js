@@ -34,8 +34,8 @@ export function h(tag, props = {}, ...children) {
   return appendChildren(element, children);
 }
 
-/** Let a dotted name, such as a task's path, wrap after its dots. */
-export const breakable = (name) => name.split(/(?<=\.)/).flatMap((part, index) => (index ? [h("wbr"), part] : [part]));
+/** Let a name, such as a task's path, wrap after its dots and underscores. */
+export const breakable = (name) => name.split(/(?<=[._])/).flatMap((part, index) => (index ? [h("wbr"), part] : [part]));
 
 /** Create an SVG element. */
 export function svg(tag, attributes = {}, ...children) {

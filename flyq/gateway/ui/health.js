@@ -2,6 +2,7 @@
 import { h, visibleText, setChildren } from "./dom.js";
 import { plural } from "./format.js";
 import { get } from "./live.js";
+import { inline, message } from "./markdown.js";
 import { MAX_LISTED_PER_KIND, CRITICAL_CODES, linkFor, state } from "./status.js";
 import { arrange } from "./table.js";
 
@@ -9,24 +10,20 @@ const MAX_NAMED_GROUPS = 10;
 
 let runbook = null;
 
-const codeSpans = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
-
-/** Render the bold and backtick spans of a runbook paragraph. */
-const inline = (text) => text.split("**").flatMap((part, index) => (index % 2 ? h("strong", {}, codeSpans(part)) : codeSpans(part)));
-
 async function advice(code, node) {
   runbook ??= get("runbook.json");
-  const entry = (await runbook)[code];
-  setChildren(node, entry ? entry.map((part) => (Array.isArray(part) ? h("ul", {}, part.map((item) => h("li", {}, inline(item)))) : h("p", {}, inline(part)))) : h("p", {}, `docs/runbook.md#${code}`));
+  const entry = (await runbook)[code] ?? ["See [the runbook](runbook.md)."];
+  const render = (text) => inline(text, "runbook.md");
+  setChildren(node, entry.map((part) => (Array.isArray(part) ? h("ul", {}, part.map((item) => h("li", {}, render(item)))) : h("p", {}, render(part)))));
 }
 
 /** Describe the first of many problems. Further groups are named, because each is a separate application. */
 function examples([first, ...others], total) {
-  const text = `${first.what}: ${first.reason}`;
+  const text = [first.what, ": ", message(first.reason)];
   if (!first.what.startsWith("group ") || !others.length) return text;
   const names = others.slice(0, MAX_NAMED_GROUPS - 1).map((reason) => reason.what.slice("group ".length));
   const more = total - 1 - names.length;
-  return `${text}. Also affected: ${names.join(", ")}${more ? ` and ${more} more` : ""}`;
+  return [text, `. Also affected: ${names.join(", ")}${more ? ` and ${more} more` : ""}`];
 }
 
 /** The list of health problems. Many problems of one kind share an entry, with their count and the first example. */
@@ -45,7 +42,7 @@ export class Reasons {
     const bySeverity = [...kinds].sort(([first], [other]) => CRITICAL_CODES.has(other) - CRITICAL_CODES.has(first));
     const lines = bySeverity.flatMap(([code, reasons]) => {
       const total = response.counts[code] ?? reasons.length;
-      return total <= MAX_LISTED_PER_KIND ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, first.reason)) : [this.line(code, reasons[0], plural(total, /^(broker|group|topic|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"), examples(reasons, total))];
+      return total <= MAX_LISTED_PER_KIND ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, message(first.reason))) : [this.line(code, reasons[0], plural(total, /^(broker|group|topic|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"), examples(reasons, total))];
     });
     this.node.replaceChildren(...lines);
     this.node.hidden = !lines.length;
@@ -97,7 +94,7 @@ export class Notices extends Reasons {
     for (const notice of notices) {
       let key = `${notice.code} ${notice.what}`;
       while (lines.has(key)) key += "\n"; // clients can share an ID
-      lines.set(key, this.line(key, notice, notice.what, notice.reason));
+      lines.set(key, this.line(key, notice, notice.what, message(notice.reason)));
     }
     for (const key of this.entries.keys()) if (!lines.has(key)) this.entries.delete(key);
     arrange(this.node, [...lines.values()]);

@@ -1,6 +1,6 @@
 // A queue's running, retrying and scheduled jobs.
 import { readable } from "./bytes.js";
-import { breakable, h, pageUrl, setChildren, visibleText } from "./dom.js";
+import { h, pageUrl, setChildren, visibleText } from "./dom.js";
 import { count, duration, plural } from "./format.js";
 import { errorNotice, state } from "./status.js";
 import { Table } from "./table.js";
@@ -22,13 +22,13 @@ export class JobList {
     this.table = new Table({
       label: title, key: (job) => `${job.topic} ${job.partition} ${job.offset}`, empty: `No job is ${name}.`,
       columns: [
-        { title: "Job", kind: "label", of: (job) => label(job) || position(job), draw: (text, job) => h("a", { href: pageUrl(["messages", job.topic], { partition: job.partition, from: job.offset }), title: visibleText(text) }, breakable(text)) },
-        { title: "Record", hideIfNarrow: true, shownIf: (jobs) => jobs.some(label), of: position },
+        { title: "Job", wraps: true, of: (job) => label(job) || position(job), draw: (text, job) => h("a", { href: pageUrl(["messages", job.topic], { partition: job.partition, from: job.offset }), title: visibleText(text) }, text) },
+        { title: "Record", wraps: true, hideIfNarrow: true, shownIf: (jobs) => jobs.some(label), of: position },
         ...(scheduled ? [] : [
-          { title: running ? "Worker" : "Last worker", kind: "fill", hideIfNarrow: true, of: (job) => job.member && memberLabel(job) },
+          { title: running ? "Worker" : "Last worker", wraps: true, hideIfNarrow: true, of: (job) => job.member && memberLabel(job) },
           { title: "Address", hideIfNarrow: true, shownIf: (jobs) => !jobs.some(label), of: (job) => job.host },
           { title: running ? "Attempt" : "Attempts used", numeric: true, hideIfNarrow: !running, of: (job) => count(job.attempt) },
-          { title: "Last error", hideIfNarrow: true, shownIf: (jobs) => !running && jobs.some((job) => job.last_error), of: (job) => ERRORS[job.last_error] ?? job.last_error },
+          { title: "Last error", wraps: true, hideIfNarrow: true, shownIf: (jobs) => !running && jobs.some((job) => job.last_error), of: (job) => ERRORS[job.last_error] ?? job.last_error },
         ]),
         { title: running ? "Running for" : "Waiting for", numeric: true, of: (job) => [age(job), isLong(job)], draw: ([text, long]) => (long ? state("warn", text, "The handler may hang") : text) },
         ...(running ? [] : [{ title: scheduled ? "Due" : "Next attempt", numeric: true, of: (job) => (job.retry_in_ms ? `in ${duration(job.retry_in_ms)}` : "due") }]),

@@ -16,7 +16,7 @@ export const stateOf = (row) => (row.state === "stable" && ["retrying", "running
 const timeLag = (row) => (row.lag > (row.jobs?.scheduled ?? 0) && lagSeconds(row) !== null ? duration(lagSeconds(row) * 1000) : "–");
 
 export const GROUP_COLUMNS = [
-  { title: "Group", kind: "subject", of: (row) => row.group, draw: (name, row) => h("a", { href: `#/groups/${row.path.slice("/v1/groups/".length)}`, title: name }, name), by: (row) => row.group },
+  { title: "Group", wraps: true, of: (row) => row.group, draw: (name, row) => h("a", { href: `#/groups/${row.path.slice("/v1/groups/".length)}`, title: name }, name), by: (row) => row.group },
   { title: "State", kind: "phase", of: (row) => [stateOf(row), row.members], draw: ([name, members]) => groupState(name, members), by: stateOf },
   { title: "Members", numeric: true, hideIfNarrow: true, of: (row) => count(row.members), by: (row) => row.members },
   { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },

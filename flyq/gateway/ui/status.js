@@ -1,5 +1,6 @@
 // Status indicators, which never rely on colour alone.
 import { h } from "./dom.js";
+import { message } from "./markdown.js";
 
 /** A status badge. `kind` is ok, warn, bad or off. */
 export const state = (kind, text, title) => h("span", { class: `state ${kind}`, title }, text);
@@ -7,7 +8,7 @@ export const state = (kind, text, title) => h("span", { class: `state ${kind}`, 
 /** A message shown in place of missing content. */
 export const notice = (text, ...more) => h("p", { class: "notice" }, text, ...more);
 
-export const errorNotice = (error) => h("p", { class: "notice bad", role: "alert" }, error?.message ?? String(error));
+export const errorNotice = (error) => h("p", { class: "notice bad", role: "alert" }, message(error?.message ?? String(error)));
 
 /** Render `[name, value]` pairs, skipping falsy entries. */
 export const definitionList = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));

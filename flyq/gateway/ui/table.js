@@ -1,14 +1,16 @@
 // Virtualized tables: only visible rows are in the document.
-import { h, visibleText, setChildren } from "./dom.js";
+import { breakable, h, visibleText, setChildren } from "./dom.js";
 
 const ROW_HEIGHT = 38;
 const OVERSCAN_ROWS = 12;
 const MAX_UNVIRTUALIZED_ROWS = 150;
+const MAX_UNWRAPPED_LENGTH = 15;
 
 /**
  * Each column has a `title` and `of(row)`, which returns the cell's value. Optional column fields:
  * `draw(value, row)` renders the value, which is otherwise shown as text; `by(row)` returns the sort key;
  * `numeric` aligns the column to the right; `hideIfNarrow` hides it on small screens.
+ * `wraps` is for names and other text of any length, which take several lines if the table lacks the width.
  * In a table that cannot be sorted, `shownIf(rows)` decides whether the column is shown.
  *
  * `key(row)` returns a row's stable ID. `onVisibleRows(rows)` is called when the rendered rows change.
@@ -63,6 +65,7 @@ export class Table {
     }
     [...this.head.children].forEach((cell, index) => cell.setAttribute("aria-sort", this.sorted?.index === index ? (this.sorted.descending ? "descending" : "ascending") : "none"));
     this.table.setAttribute("aria-rowcount", rows.length + 1);
+    this.table.classList.toggle("virtualized", rows.length > MAX_UNVIRTUALIZED_ROWS);
     this.table.hidden = !rows.length;
     this.emptyNotice.hidden = Boolean(rows.length);
     this.draw();
@@ -119,7 +122,8 @@ export class Table {
       const fingerprint = typeof value === "object" ? JSON.stringify(value) : value;
       if (rendered.drawn[columnIndex] === fingerprint && fingerprint !== undefined) return;
       rendered.drawn[columnIndex] = fingerprint;
-      if (column.draw) setChildren(rendered.cells[columnIndex], column.draw(value, row));
+      if (column.wraps) setChildren(rendered.cells[columnIndex], wrapped(column.draw ? column.draw(value, row) : value ?? "–"));
+      else if (column.draw) setChildren(rendered.cells[columnIndex], column.draw(value, row));
       else { rendered.cells[columnIndex].textContent = visibleText(value ?? "–"); rendered.cells[columnIndex].title = column.numeric ? "" : visibleText(value ?? ""); }
     });
     if (this.open) {
@@ -145,6 +149,18 @@ export class Table {
     if (!find()) { scrollBy(0, this.body.getBoundingClientRect().top + index * ROW_HEIGHT - innerHeight / 2); this.draw(); }
     find()?.focus();
   }
+}
+
+/** Let text wrap between its words, unless it is as short as an IPv4 address. */
+function wrapped(content) {
+  const node = h("div", {}, content);
+  if (node.textContent.length <= MAX_UNWRAPPED_LENGTH) return [...node.childNodes];
+  node.className = "wrapped";
+  for (const parent of [node, ...node.querySelectorAll("a, button")]) {
+    for (const child of [...parent.childNodes]) if (child instanceof Text) child.replaceWith(...breakable(child.data));
+  }
+  node.title = node.textContent;
+  return node;
 }
 
 const columnClasses = (column) => [column.numeric && "num", column.hideIfNarrow && "low", column.kind].filter(Boolean).join(" ");

@@ -73,7 +73,7 @@ def _register(packages: Path, base: Path) -> None:
 
 def build_image(engine: DockerEngine, context: Path, *options: str, tag: str = IMAGE) -> None:
     """Add the sources to `context` and build it. The engine must have the base image."""
-    for name in ("flyq", "deploy", "tools"):
+    for name in ("flyq", "deploy", "docs", "tools"):
         shutil.copytree(CHECKOUT / name, context / name, ignore=_IGNORED)
     shutil.copytree(WHEELS, context / "wheels")
     for name in (".dockerignore", "pyproject.toml", "README.md", "LICENSE"):

@@ -39,6 +39,14 @@ async def test_cached_assets_are_not_sent_again(server: Any) -> None:
     assert (status, body) == (304, b"")
 
 
+async def test_the_manual_is_served_without_its_other_files(server: Any) -> None:
+    status, headers, body = await fetch_asset(server, "/ui/manual/operations/slow-broker.md")
+    assert (status, headers["content-type"]) == (200, "text/markdown; charset=utf-8")
+    assert body.startswith(b"# A slow broker")
+    for path in ("conf.py", "../README.md", "%2e%2e/README.md", "operations"):
+        assert (await fetch_asset(server, f"/ui/manual/{path}"))[0] == 404, path
+
+
 @pytest.mark.parametrize("path", ["/", "/ui"])
 async def test_short_addresses_lead_to_the_page(server: Any, path: str) -> None:
     status, headers, _ = await fetch_asset(server, path)

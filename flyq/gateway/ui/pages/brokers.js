@@ -2,6 +2,7 @@
 import { h, setChildren } from "../dom.js";
 import { bytes, bytesPerSecond, formatTime, count, duration, plural, micros } from "../format.js";
 import { History } from "../history.js";
+import { message } from "../markdown.js";
 import { BYTES, Plot } from "../plot.js";
 import { definitionList, state } from "../status.js";
 import { Table } from "../table.js";
@@ -33,7 +34,7 @@ class Broker {
     const about = row.about.error ? null : row.about;
     const reasons = about ? [...about.reasons, ...about.notices].map((reason) => reason.text) : [row.about.error.message];
     setChildren(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : row.demoted ? state("warn", "demoted") : row.slow ? state("warn", "slow") : row.draining ? state("warn", "draining") : state("ok", "live"));
-    setChildren(this.reasonList, reasons.map((text) => h("p", { class: "notice bad" }, text)));
+    setChildren(this.reasonList, reasons.map((text) => h("p", { class: "notice bad" }, message(text))));
     setChildren(this.facts, definitionList([
       ["Address", row.port ? `${row.host}:${row.port}` : "none on this listener"],
       row.rack && ["Rack", row.rack],

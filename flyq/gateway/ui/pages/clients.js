@@ -13,7 +13,7 @@ const libraryOf = (row) => `${row.library || "unknown"} ${row.version}`.trim() +
 const ago = (ms) => `${duration(ms)} ago`;
 const rateOf = (topics) => topics.reduce((sum, entry) => sum + entry.bytes_per_second, 0);
 const topicLink = (topic) => h("a", { href: pageUrl(["topics", topic]) }, topic);
-const summary = (topics) => topics.length ? `${bytesPerSecond(rateOf(topics))} ${topics[0].topic}${topics.length > 1 ? ` +${topics.length - 1}` : ""}` : null;
+const summary = (topics) => topics.length ? `${bytesPerSecond(rateOf(topics))}\n${topics[0].topic}${topics.length > 1 ? ` +${topics.length - 1}` : ""}` : null;
 
 /** Healthy clients receive errors too, so only those that keep failing are marked. */
 function stateOf(row, failing) {
@@ -64,15 +64,15 @@ export default function clients(page) {
   const table = new Table({
     label: "Clients", key: keyOf, empty: "No clients match.",
     columns: [
-      { title: "Client ID", kind: "id", of: nameOf, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: () => { selected = keyOf(row); show(); panel.scrollIntoView({ block: "nearest" }); } } }, name), by: nameOf },
-      { title: "User", kind: "brief", hideIfNarrow: true, of: userOf, by: userOf },
-      { title: "Host", hideIfNarrow: true, of: (row) => row.host, by: (row) => row.host },
-      { title: "Library", hideIfNarrow: true, of: libraryOf, by: libraryOf },
-      { title: "Connections", kind: "connections", numeric: true, hideIfNarrow: true, of: (row) => count(row.connections), by: (row) => row.connections },
-      { title: "Age", kind: "age", numeric: true, hideIfNarrow: true, of: (row) => duration(row.age_ms), by: (row) => row.age_ms },
-      { title: "Writes", of: (row) => summary(row.writes), by: (row) => -rateOf(row.writes) },
-      { title: "Reads", of: (row) => summary(row.reads), by: (row) => -rateOf(row.reads) },
-      { title: "State", kind: "phase", of: (row) => stateOf(row, failing), draw: ([kind, text, title]) => state(kind, h("span", {}, text), title), by: (row) => row.left_ms ?? -1 },
+      { title: "Client ID", wraps: true, of: nameOf, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: () => { selected = keyOf(row); show(); panel.scrollIntoView({ block: "nearest" }); } } }, name), by: nameOf },
+      { title: "User", wraps: true, hideIfNarrow: true, of: userOf, by: userOf },
+      { title: "Host", wraps: true, hideIfNarrow: true, of: (row) => row.host, by: (row) => row.host },
+      { title: "Library", wraps: true, hideIfNarrow: true, of: libraryOf, by: libraryOf },
+      { title: "Connections", kind: "detail", numeric: true, hideIfNarrow: true, of: (row) => count(row.connections), by: (row) => row.connections },
+      { title: "Age", kind: "detail", numeric: true, hideIfNarrow: true, of: (row) => duration(row.age_ms), by: (row) => row.age_ms },
+      { title: "Writes", wraps: true, of: (row) => summary(row.writes), by: (row) => -rateOf(row.writes) },
+      { title: "Reads", wraps: true, of: (row) => summary(row.reads), by: (row) => -rateOf(row.reads) },
+      { title: "State", kind: "phase", of: (row) => stateOf(row, failing), draw: ([kind, text, title]) => state(kind, text, title), by: (row) => row.left_ms ?? -1 },
     ],
   });
   function show() {

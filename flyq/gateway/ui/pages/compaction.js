@@ -17,7 +17,7 @@ export default async function compaction(page) {
   const table = new Table({
     label: "Compaction", key: (row) => `${row.topic_id}:${row.partition}:${row.broker}`, empty: "No compacted topics. To enable compaction: flyq admin topics alter NAME -c cleanup.policy=compact",
     columns: [
-      { title: "Partition", of: (row) => [row.topic, row.partition], draw: ([topic, partition]) => h("a", { href: pageUrl(["topics", topic]) }, `${topic}-${partition}`), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")} ${row.broker}` },
+      { title: "Partition", wraps: true, of: (row) => [row.topic, row.partition], draw: ([topic, partition]) => h("a", { href: pageUrl(["topics", topic]) }, `${topic}-${partition}`), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")} ${row.broker}` },
       { title: "Broker", numeric: true, of: (row) => row.broker, by: (row) => row.broker },
       { title: "State", of: (row) => [row.error ? "failed" : row.state, row.error ? row.error.message : row.reason], draw: ([name, why]) => state(KINDS[name] ?? "off", name.replaceAll("-", " "), why), by: (row) => row.state },
       { title: "Dirty", numeric: true, of: (row) => [row.dirty_bytes, row.size], draw: ([dirty, size]) => {

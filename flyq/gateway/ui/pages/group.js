@@ -3,19 +3,21 @@ import { h, setChildren, pageUrl } from "../dom.js";
 import { formatTime, count, duration, plural } from "../format.js";
 import { JobList } from "../jobs.js";
 import { JOB_COLUMNS, RETENTION_COLUMN, groupState, lagSeconds, stateOf } from "../lag.js";
+import { message } from "../markdown.js";
 import { MILLISECONDS, Plot } from "../plot.js";
 import { Table } from "../table.js";
 
 // The IDs of classic Kafka members begin with the client ID and end with a UUID.
 const memberLabel = (member) => member.instance ?? `${member.client_id || "member"} ${member.member.slice(-36).slice(0, 6)}`;
 
-const PARTITION_COLUMN = { title: "Partition", kind: "subject numbered", of: (row) => [row.topic, row.partition, row.offset ?? 0], draw: ([topic, partition, offset]) => (topic === null ? "deleted topic" : h("a", { href: pageUrl(["messages", topic], { partition, from: offset }), title: "Messages from this offset" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` };
+const PARTITION_COLUMN = { title: "Partition", wraps: true, of: (row) => [row.topic, row.partition, row.offset ?? 0], draw: ([topic, partition, offset]) => (topic === null ? "deleted topic" : h("a", { href: pageUrl(["messages", topic], { partition, from: offset }), title: "Messages from this offset" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` };
 
 export default function group(page) {
   const path = `/v1/groups/${location.hash.split("?")[0].split("/")[2]}`;
   page.head(page.path[1], { back: ["#/groups", "Groups"] });
   const lag = new Plot({ title: "Lag in records", format: count });
-  const timeLag = new Plot({ title: "Time lag", format: duration, units: MILLISECONDS });
+  // Brokers keep a history only of the lag in records.
+  const timeLag = new Plot({ title: "Time lag since you opened this page", format: duration, units: MILLISECONDS });
   const owners = new Map();
   const offsets = new Table({
     label: "Committed offsets", key: (row) => `${row.topic_id}:${row.partition}`, empty: "No committed offsets.",
@@ -26,7 +28,7 @@ export default function group(page) {
       { title: "Time lag", numeric: true, of: (row) => (row.lag ? duration(row.lag_seconds === null ? null : row.lag_seconds * 1000) : "–"), by: (row) => row.lag_seconds ?? -1 },
       RETENTION_COLUMN,
       { title: "Last commit", hideIfNarrow: true, of: (row) => (row.offset === undefined ? "never" : formatTime(row.time_ms)) },
-      { title: "Member", hideIfNarrow: true, of: (row) => owners.get(`${row.topic_id}:${row.partition}`) ?? "unassigned" },
+      { title: "Member", wraps: true, hideIfNarrow: true, of: (row) => owners.get(`${row.topic_id}:${row.partition}`) ?? "unassigned" },
     ],
   });
   const jobs = new Table({ label: "Jobs", key: (row) => `${row.topic_id}:${row.partition}`, empty: "No job has been fetched.", columns: [PARTITION_COLUMN, ...JOB_COLUMNS] });
@@ -34,9 +36,9 @@ export default function group(page) {
   const members = new Table({
     label: "Members", key: (row) => row.member, empty: "No active members.",
     columns: [
-      { title: "Member", kind: "fill", of: memberLabel, by: memberLabel },
+      { title: "Member", wraps: true, of: memberLabel, by: memberLabel },
       { title: "Address", hideIfNarrow: true, of: (row) => row.host },
-      { title: "Topics", of: (row) => row.topics.join(", ") },
+      { title: "Topics", wraps: true, of: (row) => row.topics.join(", ") },
       { title: "Partitions", numeric: true, of: (row) => (row.queue ? "all" : count(row.assigned.length)), by: (row) => row.assigned.length },
       { title: "", of: (row) => (row.away ? "away" : "") },
     ],
@@ -86,7 +88,7 @@ export default function group(page) {
     departures.set(response.departures ?? []);
     departures.node.hidden = !response.departures;
     unknownDepartures.hidden = Boolean(response.departures);
-    setChildren(unknownDepartures, response.reason && `Unknown: ${response.reason}`);
+    setChildren(unknownDepartures, response.reason && ["Unknown: ", message(response.reason)]);
   }
   page.follow(handlers, 2);
 }

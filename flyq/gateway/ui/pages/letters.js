@@ -1,7 +1,7 @@
 // The waiting letters of one dead-letter topic, grouped by name and error.
 import { readable } from "../bytes.js";
 import { flyq } from "../command.js";
-import { breakable, h, pageUrl, setChildren } from "../dom.js";
+import { h, pageUrl, setChildren } from "../dom.js";
 import { count, duration, plural } from "../format.js";
 import { command, loadRecord, recordDetails } from "../record.js";
 import { errorNotice, state } from "../status.js";
@@ -25,11 +25,11 @@ export default function letters(page) {
   const errors = new Table({
     label: "Errors", key: (row) => `${row.name}\n${row.error_type}`, empty: "No waiting letters were found.",
     columns: [
-      { title: "Name", kind: "label", shownIf: hasNames, of: (row) => row.name, draw: (text) => h("a", { href: url + search({ name: text }), title: text, class: !text && "quiet" }, breakable(nameLabel(text))) },
-      { title: "Error", of: (row) => row.error_type, draw: (text, row) => h("a", { href: url + search({ name: row.name, error_type: text }), "aria-current": isSelected(row) && "true" }, typeLabel(text)) },
+      { title: "Name", kind: "label", wraps: true, shownIf: hasNames, of: (row) => row.name, draw: (text) => h("a", { href: url + search({ name: text }), title: text, class: !text && "quiet" }, nameLabel(text)) },
+      { title: "Error", wraps: true, of: (row) => row.error_type, draw: (text, row) => h("a", { href: url + search({ name: row.name, error_type: text }), "aria-current": isSelected(row) && "true" }, typeLabel(text)) },
       { title: "Waiting", numeric: true, of: (row) => count(row.waiting) },
-      { title: "Latest message", kind: "fill", hideIfNarrow: true, of: (row) => row.latest_error?.slice(row.error_type.length).replace(/^: /, "") },
-      { title: "Groups", kind: "short", hideIfNarrow: true, of: (row) => row.groups.join(", ") + (row.groups_left_out ? ` and ${row.groups_left_out} more` : "") },
+      { title: "Latest message", kind: "excerpt", wraps: true, hideIfNarrow: true, of: (row) => row.latest_error?.slice(row.error_type.length).replace(/^: /, "") },
+      { title: "Groups", wraps: true, hideIfNarrow: true, of: (row) => row.groups.join(", ") + (row.groups_left_out ? ` and ${row.groups_left_out} more` : "") },
       { ...ageColumn("Newest", "newest_seconds"), kind: "spare" }, ageColumn("Oldest", "oldest_seconds", true),
     ],
   });
@@ -37,14 +37,14 @@ export default function letters(page) {
   const table = new Table({
     label: "Waiting letters", key: idOf, empty: "No such letters were found.", open: (row) => opened?.id === idOf(row) && opened.node,
     columns: [
-      { title: "Name", kind: "label", shownIf: hasNames, of: (row) => row.name, draw: (text, row) => h("button", { type: "button", class: "plain", title: text, on: { click: () => toggle(row) } }, breakable(text ?? "–")) },
+      { title: "Name", kind: "label", wraps: true, shownIf: hasNames, of: (row) => row.name, draw: (text, row) => h("button", { type: "button", class: "plain", title: text, on: { click: () => toggle(row) } }, text ?? "–") },
       { title: "ID", kind: "spare", of: idOf, draw: (id, row) => h("button", { type: "button", class: "plain", title: "Show the traceback and the record", on: { click: () => toggle(row) } }, id) },
       ageColumn("Age", "age_seconds"),
-      { title: "Group", kind: "short spare", of: (row) => row.group },
-      { title: "Source", kind: "short", hideIfNarrow: true, of: (row) => row.source_topic },
-      { title: "Key", kind: "short", hideIfNarrow: true, of: (row) => row.key && readable(row.key) },
+      { title: "Group", kind: "spare", wraps: true, of: (row) => row.group },
+      { title: "Source", wraps: true, hideIfNarrow: true, of: (row) => row.source_topic },
+      { title: "Key", wraps: true, hideIfNarrow: true, of: (row) => row.key && readable(row.key) },
       { title: "Attempts", numeric: true, hideIfNarrow: true, of: (row) => count(row.attempts) },
-      { title: "Error", kind: "fill", of: (row) => row.error, draw: (error, row) => h("button", { type: "button", class: "plain", tabIndex: -1, on: { click: () => toggle(row) } }, typeLabel(error)) },
+      { title: "Error", kind: "excerpt", wraps: true, of: (row) => row.error, draw: (error, row) => h("button", { type: "button", class: "plain", tabIndex: -1, on: { click: () => toggle(row) } }, typeLabel(error)) },
     ],
   });
 

@@ -29,7 +29,7 @@ async function choose(page) {
   const table = new Table({
     label: "Topics", key: (row) => row.name, empty: "No matching topics.",
     columns: [
-      { title: "Topic", of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["messages", name]) }, name), by: (row) => row.name },
+      { title: "Topic", wraps: true, of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["messages", name]) }, name), by: (row) => row.name },
       { title: "Partitions", numeric: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
     ],
   });

@@ -5,6 +5,7 @@ import { bytesPerSecond, count, plural, micros, perSecond } from "../format.js";
 import { Notices, Reasons } from "../health.js";
 import { History } from "../history.js";
 import { GROUP_COLUMNS, TREND_COLUMN } from "../lag.js";
+import { message } from "../markdown.js";
 import { BYTES, Plot } from "../plot.js";
 import { problemCount } from "../status.js";
 import { Table } from "../table.js";
@@ -52,7 +53,7 @@ export default async function overview(page) {
     const problems = health.counts ? problemCount(health.counts) : null;
     const healthy = all.length ? `The cluster is healthy, with ${plural(all.length, "notice")}` : "Everything is healthy";
     healthTitle.className = `verdict ${problems === null ? "off" : problems ? "bad" : ""}`;
-    setChildren(healthTitle, problems === null ? health.error.message : problems ? `${plural(problems, "problem needs", "problems need")} attention` : healthy);
+    setChildren(healthTitle, problems === null ? message(health.error.message) : problems ? `${plural(problems, "problem needs", "problems need")} attention` : healthy);
   }
   page.follow({
     "/v1/clients/notices": (response) => { clientNotices = response.notices; showVerdict(); },

@@ -81,8 +81,8 @@ export default async function topics(page) {
   const table = new Table({
     label: "Topics", key: (row) => row.name, empty: "No matching topics. To create one: flyq admin topics create NAME",
     columns: [
-      { title: "Topic", of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name), by: (row) => row.name },
-      { title: "Partitions", numeric: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
+      { title: "Topic", wraps: true, of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name), by: (row) => row.name },
+      { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
       { title: "Replicas", numeric: true, hideIfNarrow: true, of: (row) => row.replicas, by: (row) => row.replicas },
       { title: "State", of: (row) => [row.leaderless, row.under_replicated], draw: summary, by: (row) => row.leaderless * 1e6 + row.under_replicated },
       { title: "Offsets", numeric: true, hideIfNarrow: true, of: (row) => count(sizeField("records")(row)) },

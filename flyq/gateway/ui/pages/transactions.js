@@ -47,12 +47,12 @@ export default function transactions(page) {
   const table = new Table({
     label: "Transactions", key: (row) => row.path, sort: { index: 2, descending: true }, empty: "No unfinished transactions match.",
     columns: [
-      { title: "ID", of: (row) => row.transactional_id, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: () => { selected = row.path; show(); panel.scrollIntoView({ block: "nearest" }); } } }, name), by: (row) => row.transactional_id },
+      { title: "ID", wraps: true, of: (row) => row.transactional_id, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: () => { selected = row.path; show(); panel.scrollIntoView({ block: "nearest" }); } } }, name), by: (row) => row.transactional_id },
       { title: "State", of: (row) => [row.state, row.problems], draw: badge, by: (row) => row.state },
       { title: "Open for", numeric: true, of: (row) => duration(row.age_ms), by: (row) => Math.max(row.age_ms ?? 0, row.unmarked_ms ?? 0) },
       { title: "Timeout", numeric: true, hideIfNarrow: true, of: (row) => duration(row.timeout_ms) },
       { title: "Marker wait", numeric: true, hideIfNarrow: true, of: (row) => duration(row.unmarked_ms), by: (row) => row.unmarked_ms ?? -1 },
-      { title: "Partitions", of: (row) => row.partitions, draw: (partitions) => partitionLinks(partitions, MAX_IN_ROW) },
+      { title: "Partitions", wraps: true, hideIfNarrow: true, of: (row) => row.partitions, draw: (partitions) => partitionLinks(partitions, MAX_IN_ROW) },
     ],
   });
   function show() {
