@@ -266,6 +266,7 @@ class Consumer(Generic[K, V]):
         confirm: Literal["attempt", "commit"] = "attempt",
         batch_size: int | None = None,
         batch_wait_ms: int | timedelta = 0,
+        rate_limit: str | None = None,
     ) -> None:
         options = arguments(locals())
         if exactly_once is not None:

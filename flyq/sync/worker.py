@@ -117,5 +117,6 @@ class Worker(Generic[K, V]):
         executor: Executor | None = None,
         producer: Producer[Any, Any] | None = None,
         context_scope: Literal["call", "thread", "shared"] = "call",
+        rate_limit: str | None = None,
     ) -> None:
         run_handler(self._connection, self._inner, self.start, **arguments(locals()))

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from flyq.client.handler_batches import Batching
 from flyq.client.handlers.contexts import ContextScope
+from flyq.client.handlers.rate_limit import Rate
 from flyq.client.handlers.settings import Confirm
 from flyq.client.options import AutoOffsetReset, NewTopic, Ordering
 from flyq.client.retry import Retry
@@ -59,6 +60,7 @@ class WorkerOptions(NamedTuple):
     output_key_codec: str | None = None
     output_value_codec: str | None = None
     lifespan: str | None = None
+    rate: Rate | None = None
     batching: Batching | None = None
 
     def retry(self, on: tuple[type[Exception], ...]) -> Retry:

@@ -289,6 +289,7 @@ class WorkerProcess:
             time_limit=TimeLimit(options.handler_timeout_ms / 1000, "--handler-timeout"),
             context_scope=options.context_scope,
             confirm=options.confirm,
+            rate=options.rate,
             batching=options.batching,
         )
 

@@ -719,6 +719,7 @@ class Consumer(Generic[K, V]):
         confirm: Literal["attempt", "commit"] = "attempt",
         batch_size: int | None = None,
         batch_wait_ms: int | timedelta = 0,
+        rate_limit: str | None = None,
     ) -> None:
         """Call `handler(record)` for every record until the consumer is closed, SIGTERM or cancellation.
 
@@ -754,6 +755,8 @@ class Consumer(Generic[K, V]):
                 has one call at a time, whatever `ordering` is, and the other arguments apply to a list as to a record.
                 After its last attempt, its records are handled in lists of one, and only those become dead letters.
             batch_wait_ms: How long the first record of a list that is not full waits for more.
+            rate_limit: The most calls per second, minute or hour, such as `"5/s"`, `"100/m"` or `"1000/h"`, including
+                retries. The calls are evenly spaced.
 
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
@@ -781,6 +784,7 @@ class Consumer(Generic[K, V]):
             confirm=confirm,
             batch_size=batch_size,
             batch_wait_ms=batch_wait_ms,
+            rate_limit=rate_limit,
         )
         await self._run_handler(handler, settings)
 

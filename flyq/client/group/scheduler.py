@@ -4,9 +4,16 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
-from typing import Generic, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 T = TypeVar("T")
+
+
+class ReadyKeys(Protocol):
+    """The keys whose first item may start. It is false if there is none."""
+
+    def append(self, order_key: Hashable, /) -> None: ...
+    def popleft(self) -> Hashable: ...
 
 
 class KeyedScheduler(Generic[T]):
@@ -16,7 +23,7 @@ class KeyedScheduler(Generic[T]):
         self._concurrency = concurrency
         self._queues: dict[Hashable, deque[T] | None] = {}
         """A reserved key has None until an item is added, because a deque is slow to create."""
-        self._ready: deque[Hashable] = deque()
+        self._ready: ReadyKeys = deque()
         self._running_keys: set[Hashable] = set()
         self.waiting = 0
         """The number of queued items that have not started."""
@@ -67,9 +74,11 @@ class KeyedScheduler(Generic[T]):
         self._running_keys.add(order_key)
 
     def add(self, order_key: Hashable, item: T) -> None:
-        if order_key not in self._queues:
+        if order_key in self._queues:
+            self._queue(order_key).append(item)
+        else:
+            self._queues[order_key] = deque((item,))
             self._ready.append(order_key)
-        self._queue(order_key).append(item)
         self.waiting += 1
 
     def add_next(self, order_key: Hashable, items: list[T]) -> None:

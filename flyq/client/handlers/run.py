@@ -22,6 +22,7 @@ from flyq.client.handlers.call import Call, attempt_limit, current_call, name_of
 from flyq.client.handlers.dead_letters import DeadLetters
 from flyq.client.handlers.default_executor import DefaultExecutor
 from flyq.client.handlers.failure import Failed, Failure, describe
+from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.producer.delivery_errors import active_runs
 from flyq.client.producer.misuse import stop_current_run
@@ -78,6 +79,7 @@ class HandlerRun(ABC):
         """Why the run cannot make progress until an operator acts."""
         self._cluster = cluster
         self._settings = settings
+        self._rate_limit = None if settings.rate is None else RateLimit(settings.rate)
         self._dead_letters = DeadLetters(
             cluster, settings.dead_letter_topic, group_id, refuse_compacted=self._REFUSES_COMPACTED_DEAD_LETTERS
         )

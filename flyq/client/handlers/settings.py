@@ -13,6 +13,7 @@ from flyq.client.handler_batches import Batching
 from flyq.client.handlers.call import Caller
 from flyq.client.handlers.contexts import ContextScope
 from flyq.client.handlers.failure import FailureLogger
+from flyq.client.handlers.rate_limit import Rate
 from flyq.client.options import Ordering
 from flyq.client.producer.producer import Producer
 from flyq.client.retry import Retry
@@ -41,6 +42,7 @@ class RunOptions(TypedDict, Generic[P], total=False):
     context_scope: ContextScope
     confirm: Confirm
     batch_wait_ms: int | timedelta
+    rate_limit: str | None
 
 
 class Supervision(NamedTuple):
@@ -80,6 +82,7 @@ class RunSettings(NamedTuple):
     context_scope: ContextScope = "call"
     confirm: Confirm = "attempt"
     batching: Batching | None = None
+    rate: Rate | None = None
 
     @classmethod
     def of(
@@ -90,11 +93,13 @@ class RunSettings(NamedTuple):
         ordering: str = "",
         batch_size: int | None = None,
         batch_wait_ms: int | timedelta = 0,
+        rate_limit: str | None = None,
         **others: Any,
     ) -> RunSettings:
         """Convert the arguments of a public `run` method."""
         seconds = to_ms(shutdown_timeout_ms) / 1000
         others["batching"] = _batching(batch_size, to_ms(batch_wait_ms))
+        others["rate"] = None if rate_limit is None else Rate.parse("rate_limit", rate_limit)
         return cls(ordering=ordering, retry=retry or Retry(), shutdown_seconds=seconds, **others)
 
     @property

@@ -19,10 +19,11 @@ from flyq.client.handlers.attempts import Abandoned
 from flyq.client.handlers.call import Call, is_context_unchanged, name_of, position_of
 from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
+from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun, log_failure
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.queue.due_times import wall_ms
-from flyq.client.queue.locked_jobs import LockedJob
+from flyq.client.queue.locked_jobs import PREFETCH_SECONDS, LockedJob
 from flyq.client.queue.postponements import Postponements
 from flyq.client.queue.session import WorkerSession
 from flyq.client.records import ConsumerRecord
@@ -55,6 +56,7 @@ class JobRunner(HandlerRun):
         self._starting = 0
         self._pass_deadline = 0.0
         """Shared by the tasks of one event loop iteration."""
+        self._rate_timer: asyncio.TimerHandle | None = None
         self._background_letters = 0
         self._postponements = Postponements()
         self._outages = Postponements()
@@ -69,7 +71,7 @@ class JobRunner(HandlerRun):
 
     async def _poll_loop(self) -> None:
         await self._dead_letters.check()
-        self._jobs.start_reading(self._settings.slots, self._settings.retry.attempts)
+        self._jobs.start_reading(self._settings.slots, self._settings.retry.attempts, self._rate_limit)
         self._dispatch()
         try:
             await self._stopping.wait()
@@ -85,6 +87,8 @@ class JobRunner(HandlerRun):
             self._abort()
 
     async def _end_run(self) -> None:
+        if self._rate_timer is not None:
+            self._rate_timer.cancel()
         for job in self._jobs.running():
             self._jobs.finish(job, RETURN)
         await self._session.drain()
@@ -100,9 +104,23 @@ class JobRunner(HandlerRun):
         if self._stopping.is_set():
             self._jobs.stop_reading()
         startable = self._jobs.startable()
+        if self._rate_limit is not None:
+            startable = min(startable, self._available(self._rate_limit))
         while self._starting < startable:
             self._starting += 1
             self._spawn(self._work())
+
+    def _available(self, limit: RateLimit) -> int:
+        """Return how many jobs may start. If none, dispatch again in time to fetch the next, and to start it."""
+        delay = limit.delay(now := boot_time())
+        if delay and self._rate_timer is None and not self._stopping.is_set():
+            seconds = delay - PREFETCH_SECONDS if delay > PREFETCH_SECONDS else delay
+            self._rate_timer = self._loop.call_later(seconds, self._on_rate_timer)
+        return 0 if delay else limit.available(now)
+
+    def _on_rate_timer(self) -> None:
+        self._rate_timer = None
+        self._dispatch()
 
     async def _work(self) -> None:
         # The job is taken only now, so that it can still be returned while an earlier handler blocks the loop.
@@ -110,6 +128,8 @@ class JobRunner(HandlerRun):
         job = None if self._stopping.is_set() else self._jobs.take()
         if job is None:
             return
+        if self._rate_limit is not None:
+            self._dispatch()  # the next job must not wait for this one to end
         try:
             if self._kept and (kept := self._kept.pop((job.key, job.record.offset), None)):
                 await self._on_failure(job, *kept)

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
+from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.queue.locked_jobs import LockedJob, LockedJobs, Outcome
 from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError
@@ -70,9 +71,9 @@ class SharedJobs:
 
     # -- for the application ---------------------------------------------------------------------------------
 
-    def start_reading(self, free: int, attempts: int | None) -> None:
+    def start_reading(self, free: int, attempts: int | None, rate_limit: RateLimit | None = None) -> None:
         with self._lock:
-            self._jobs.start_reading(free, attempts)
+            self._jobs.start_reading(free, attempts, rate_limit)
 
     def stop_reading(self) -> None:
         with self._lock:

@@ -224,6 +224,7 @@ class Worker(Generic[K, V]):
         executor: Executor | None = None,
         producer: Producer[Any, Any] | None = None,
         context_scope: Literal["call", "thread", "shared"] = "call",
+        rate_limit: str | None = None,
     ) -> None:
         """Call a handler with the record of each job, until cancelled, closed or stopped by SIGTERM.
 
@@ -243,6 +244,8 @@ class Worker(Generic[K, V]):
             context_scope: With `"call"`, each call has a copy of the caller's context variables. With `"thread"`, each
                 thread of the pool inherits none, and keeps its own from call to call. `"shared"` is like `"call"`, but
                 all calls use the caller's Flask context.
+            rate_limit: The most calls per second, minute or hour, such as `"5/s"`, `"100/m"` or `"1000/h"`, including
+                retries. The calls are evenly spaced.
 
         Raises:
             HandlerFailed: A dead letter could not be written, or the executor failed. The job stays in the queue.
@@ -262,6 +265,7 @@ class Worker(Generic[K, V]):
             shutdown_timeout_ms=shutdown_timeout_ms,
             producer=producer,
             context_scope=context_scope,
+            rate_limit=rate_limit,
         )
         await self._run_handler(handler, settings)
 

@@ -393,3 +393,23 @@ def test_mistakes_are_refused_before_any_record_is_read(flyq, tmp_path, monkeypa
     sys.modules.pop("jobs", None)
     assert result.code == 2
     assert message in result.err
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["--topic", "--topic --batch-size=1 --isolate --concurrency=2", "--queue --drop-failed --isolate --concurrency=2"],
+)
+def test_the_rate_limit_covers_a_process_and_its_children(flyq, worker, topic, options):
+    source, *others = options.split()
+    process = worker("jobs:pid", "--rate-limit=4/s", *others, source=source)
+    flyq("produce", topic, "first")
+    assert read_line(process.stdout)
+    start = time.monotonic()
+    flyq("produce", topic, *"abcdef")
+    assert all(read_line(process.stdout) for _ in range(6))
+    assert time.monotonic() - start >= 5 / 4 - 0.01
+
+
+def test_an_invalid_rate_limit_is_refused(flyq, topic):
+    result = flyq("worker", "jobs:pid", "-t", topic, "-g", topic, "--rate-limit=5")
+    assert result.code == 2 and "--rate-limit must be a positive number of calls" in result.err

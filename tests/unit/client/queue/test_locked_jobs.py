@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq import ConsumerRecord
+from flyq.client.handlers.rate_limit import Rate, RateLimit
 from flyq.client.queue.acknowledger import MAX_JOBS_PER_REQUEST
 from flyq.client.queue.job import MAX_DELAY_MS
 from flyq.client.queue.locked_jobs import LockedJob, LockedJobs, Outcome
@@ -223,3 +224,27 @@ def test_ranges_cover_exactly_their_outcomes(wanted: dict[tuple[int, int], tuple
 def test_the_largest_request_fits() -> None:
     partition = AcknowledgedPartition(2**62, 2**30, merge([Outcome(job(2**62, token=2**62), RELEASE, MAX_DELAY_MS)]))
     assert len(encode_message(ShareAcknowledgeRequest(bytes(255), [partition] * MAX_JOBS_PER_REQUEST))) < MAX_METADATA
+
+
+def test_a_rate_limit_leaves_jobs_in_the_queue_until_they_may_start() -> None:
+    jobs = LockedJobs(3600)
+    jobs.start_reading(64, 5, RateLimit(Rate(1, 1)))
+    assert jobs.demand(0) == 1
+    jobs.received([job(0), job(1)], 0)
+    first = jobs.take(0)
+    assert first and not jobs.take(0) and not jobs.accept_and_take(first, 0)
+    assert jobs.return_unstarted(0.21) and returned(jobs) == [1]
+    jobs.startable()
+    assert (jobs.demand(0.5), jobs.demand(0.98)) == (0, 1)
+
+
+def test_a_suspect_is_announced_only_once_the_rate_limit_lets_it_start() -> None:
+    jobs = LockedJobs(3600)
+    jobs.start_reading(64, 5, RateLimit(Rate(2, 1)))
+    jobs.received([job(0)], 0)
+    assert jobs.take(0)
+    jobs.received([job(1, 2, suspect=True)], 0)
+    jobs.review_suspect(0.1)
+    assert not jobs.take_outcomes()
+    jobs.review_suspect(0.6)
+    assert [outcome.action for outcome in jobs.take_outcomes()] == [START]
