@@ -64,12 +64,14 @@ class Describer:
     async def _round(self, led: Collection[PartitionId]) -> str:
         """Return the first problem, if any."""
         due, problems = await self._due(led), list[str]()
-        while due and not self._store.problem:
-            batch, due = due[:_LOGS_AT_ONCE], due[_LOGS_AT_ONCE:]
-            failures = await asyncio.gather(*(self._write(*it) for it in batch))
-            problems += filter(None, failures)
-            with suppress(StoreUnavailable):
+        with suppress(StoreUnavailable):  # which the check has reported
+            if due and not self._store.problem:
                 await self._store.check(0)  # U1
+            while due and not self._store.problem:
+                batch, due = due[:_LOGS_AT_ONCE], due[_LOGS_AT_ONCE:]
+                failures = await asyncio.gather(*(self._write(*it) for it in batch))
+                problems += filter(None, failures)
+                await self._store.check(0)
                 for (_, prefix, description), failure in zip(batch, failures, strict=True):
                     if not failure:
                         self._stored[prefix] = description.leader_epoch, description.topic

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import glob
 import os
 import shutil
 import sys
@@ -27,7 +28,7 @@ from flyq.model.errors import CorruptLog, InvalidConfig, NotReady, OutcomeUnknow
 from flyq.model.ids import TopicPartition
 from flyq.remote import checked_store
 from flyq.replica.context import ReplicaContext
-from flyq.replica.maintenance import remote_removal, tiering
+from flyq.replica.maintenance import remote_descriptions, remote_removal, tiering
 from tests.support.backup.backups import back_up, contents, restore
 from tests.support.brokers.disk_faults import manager_of
 from tests.support.commands import environment
@@ -62,7 +63,8 @@ class Rig:
         return self.broker.core.image.remote_log(self.partition.id)
 
     def objects(self):
-        return sorted(self.store.glob("*/*/*/[!t]*"))  # without the descriptions
+        """Leaves out the descriptions. `Path.glob` would fail if a directory is removed meanwhile."""
+        return sorted(self.store / name for name in glob.glob("*/*/*/[!t]*", root_dir=self.store))
 
     async def create(self, **configs):
         configs = TIERED | {key.replace("_", "."): value for key, value in configs.items()}
@@ -172,6 +174,18 @@ async def test_a_lost_mount_is_an_outage_in_which_only_retention_deletes(rig):
     await rig.evicted()
     await until(lambda: not rig.tiered.problems(), "the end of the report")
     assert await rig.numbers() == list(range(3, 20))
+
+
+async def test_no_description_is_written_on_a_check_from_before_the_mount_was_lost(tmp_path, monkeypatch):
+    monkeypatch.setattr(remote_descriptions, "_ROUND_SECONDS", 600)
+    monkeypatch.setattr(tiered_storage, "_MARKER_INTERVAL_SECONDS", 600)
+    async with started(tmp_path, tmp_path / "store") as rig:
+        await rig.create()
+        await until(lambda: rig.remote, "the opening")
+        await rig.tiered.store.check(0)
+        shutil.rmtree(rig.store / "markers")
+        await rig.tiered._describer._round([rig.partition.id])
+        assert not list(rig.store.iterdir())
 
 
 async def test_an_object_is_not_recorded_if_the_mount_was_lost_during_its_upload(rig, monkeypatch):
