@@ -104,7 +104,10 @@ _COPIES = (
     Line("At least once, with `run` and 100 keys", copying.TRACKED_FEW_KEYS, copying.KAFKA_FEW_KEYS),
     Line('With `confirm="commit"`', copying.CONFIRM_AT_COMMIT, copying.KAFKA_COPY),
     Line('With `confirm="commit"` and 100 keys', copying.CONFIRM_AT_COMMIT_FEW_KEYS, copying.KAFKA_FEW_KEYS),
+    Line("With a batch handler", copying.BATCH_COPY, copying.KAFKA_COPY),
+    Line("With a batch handler and 100 keys", copying.BATCH_FEW_KEYS, copying.KAFKA_FEW_KEYS),
     Line("Exactly once", Row(_ONE, "pipeline", "flyq", "exactly-once"), copying.KAFKA_PIPELINE),
+    Line("Exactly once, with a batch handler", copying.BATCH_EXACTLY_ONCE, copying.KAFKA_PIPELINE),
 )
 _CONFLUENT = (
     _python("Produce", "produce", "confluent", _ONE),
@@ -223,9 +226,9 @@ STAGES = (
         Group(_rows("1n", "consume"), 175, warm_up=8, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n", kafka_tools.PRODUCE), 150, warm_up=15),
         Group(_rows("1n", kafka_tools.CONSUME), 110, warm_up=8),
-        Group(_rows("1n", "pipeline"), 100, warm_up=20),
-        Group(_rows("1n", "copy"), 140, warm_up=8),
-        Group(_rows("1n", copying.COPY_FEW_KEYS), 110, warm_up=8),
+        Group(_rows("1n", "pipeline"), 130, warm_up=20),
+        Group(_rows("1n", "copy"), 170, warm_up=8),
+        Group(_rows("1n", copying.COPY_FEW_KEYS), 140, warm_up=8),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
         Group(_rows("1n", "delivery"), 220, warm_up=10, seconds=10),
         Group(_rows("1n", "compact"), 480, warm_up=10),

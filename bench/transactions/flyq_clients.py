@@ -29,7 +29,8 @@ async def measure(job: CopyJob, meter: Meter) -> Sample:
             for start in range(0, len(records), 10 * CHUNK):
                 await producer.send_many(job.topic, records[start : start + 10 * CHUNK])
         if job.action in BULK_ACTIONS:
-            counts, sample = [await (_loop if job.client == "loop" else _pipeline)(client, job, meter)], {}
+            copy = {"loop": _loop, "batch": _batches}.get(job.client, _pipeline)
+            counts, sample = [await copy(client, job, meter)], {}
         else:
             counts, sample = await _transactions(job, meter)
         committed = [await client.admin.group_offsets(group) for group in job.groups]
@@ -154,5 +155,29 @@ async def _pipeline(client: Client, job: CopyJob, meter: Meter) -> int:
         else:
             await consumer.run(handler, exactly_once=producer if exactly_once else None)
         await producer.flush()
+        meter.stop(count)
+    return count
+
+
+async def _batches(client: Client, job: CopyJob, meter: Meter) -> int:
+    """Like `_pipeline`, with a batch handler. It gets as many records at a time as confluent-kafka's loop."""
+    count, output, [name] = 0, job.output, job.groups
+    exactly_once = job.action == "pipeline"
+    producer = client.producer(transactional_id=name if exactly_once else None)
+    consumer = client.consumer(job.topic, group_id=name, auto_offset_reset="earliest")
+
+    async def handler(records: list[ConsumerRecord], producer: Producer) -> None:
+        nonlocal count
+        if not count:
+            meter.start()
+        count += len(records)
+        if count == job.records:
+            tasks.create_task(consumer.aclose())
+        for record in records:
+            await producer.send(output, record.value, key=record.key, headers=record.headers)
+
+    async with producer, consumer, asyncio.TaskGroup() as tasks:
+        transactional = producer if exactly_once else None
+        await consumer.run(handler, batch_size=CHUNK, producer=producer, exactly_once=transactional)
         meter.stop(count)
     return count

@@ -30,6 +30,8 @@ LOOP_COPY = TRACKED_COPY._replace(client="loop")
 KAFKA_FEW_KEYS, TRACKED_FEW_KEYS, CONFIRM_AT_COMMIT_FEW_KEYS = (
     row._replace(action=COPY_FEW_KEYS) for row in (KAFKA_COPY, TRACKED_COPY, CONFIRM_AT_COMMIT)
 )
+BATCH_COPY, BATCH_FEW_KEYS = (row._replace(client="batch") for row in (TRACKED_COPY, TRACKED_FEW_KEYS))
+BATCH_EXACTLY_ONCE = Row(Setup(), "pipeline", "flyq", "batch")
 WORKERS_ROW = Row(Setup(3, "fsync"), "workers", "flyq", "native")
 LOADED_FAILOVER = WORKERS_ROW._replace(action="failover")
 _EXACTLY_ONCE = Row(Setup(), "pipeline", "flyq", "exactly-once")
@@ -46,10 +48,13 @@ TARGETS = [
     Target(PIPELINE, "against at least once", _EXACTLY_ONCE, _EXACTLY_ONCE._replace(client="at-least-once"), 0.8),
     Target(PIPELINE, "against unconfirmed sends", _EXACTLY_ONCE, _EXACTLY_ONCE._replace(client="unconfirmed"), None),
     Target(PIPELINE, "against confluent-kafka on Kafka", _EXACTLY_ONCE, KAFKA_PIPELINE, 1),
+    Target(PIPELINE, "a batch handler against confluent-kafka on Kafka", BATCH_EXACTLY_ONCE, KAFKA_PIPELINE, 1),
     Target(AT_LEAST_ONCE, "`run(producer=...)`", TRACKED_COPY, KAFKA_COPY, 1),
     Target(AT_LEAST_ONCE, f"`run(producer=...)`, {FEW_KEYS} keys", TRACKED_FEW_KEYS, KAFKA_FEW_KEYS, None),
     Target(AT_LEAST_ONCE, '`confirm="commit"`', CONFIRM_AT_COMMIT, KAFKA_COPY, 1),
     Target(AT_LEAST_ONCE, f'`confirm="commit"`, {FEW_KEYS} keys', CONFIRM_AT_COMMIT_FEW_KEYS, KAFKA_FEW_KEYS, 1),
+    Target(AT_LEAST_ONCE, "a batch handler", BATCH_COPY, KAFKA_COPY, 1.2),
+    Target(AT_LEAST_ONCE, f"a batch handler, {FEW_KEYS} keys", BATCH_FEW_KEYS, KAFKA_FEW_KEYS, 1.2),
     Target(AT_LEAST_ONCE, "a plain loop", LOOP_COPY, KAFKA_COPY, 1.5),
     *(
         Target(MEMORY, "idle broker / limit", Row(Setup(nodes, partitions=1), "start", "flyq"), 70, 1, "memory")

@@ -23,6 +23,7 @@ _CONTEXTS = "tests/support/brokers/contexts.py"
 _DELAYED_WRITES = "tests/support/brokers/delayed_writes.py"
 _PLAIN_RUNNER = "tests/support/clients/plain_runner.py"
 _SET_UP = {
+    "consumer._runner._waiters": "consumer._runner._confirmation._waiters",
     'monkeypatch.setattr(registry, "handler", handle)': "registry.handler = handle",
     '"ProduceRequest" else result\n\n        monkeypatch.setattr(services, "execute", delayed)': (
         '"ProduceRequest" else result\n'

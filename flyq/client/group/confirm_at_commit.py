@@ -3,6 +3,7 @@
 One task confirms the sends of finished records, by the same rules as for a single attempt. Every commit chooses its
 offsets first, and then waits for that task. A send that fails can no longer be retried with its record, so it ends the
 run. A run that ends with sends that are not confirmed rewinds the consumer to its last commit, as a crash would.
+A `CommitWindow` therefore keeps the unconfirmed output small enough to be stored during a stop.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from flyq.client.events import log
-from flyq.client.group.assignment import CommitTracker
+from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.commit_window import CommitWindow
 from flyq.client.group.confirmation import Confirmation
 from flyq.client.group.transaction_offsets import TransactionOffsets
 from flyq.client.handlers.call import Call
@@ -26,7 +28,8 @@ if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.group import _runner
 
 MAX_UNCONFIRMED = 20_000
-"""Polling pauses at this many finished records. `buffer_memory` does not limit those that have sent nothing."""
+"""The largest window, in records. `buffer_memory` does not limit those that have sent nothing."""
+_MAX_NAMED_PARTITIONS = 20
 
 _REDELIVERED = "the records since the last commit will be delivered again"
 
@@ -40,6 +43,8 @@ class ConfirmAtCommit(Confirmation):
         self._finished: list[Unconfirmed] = self._run.attempts.finished_sends
         self._confirming: list[Unconfirmed] = []
         """The sends that `_confirm_loop` has taken from `_finished`, and has yet to confirm."""
+        batching = self._settings.batching
+        self._window = CommitWindow(MAX_UNCONFIRMED, 1 if batching is None else batching.size)
         self._confirmation_due = asyncio.Event()
         self._waiters: list[asyncio.Future[FlyqError | None]] = []
         self._refusal: FlyqError | None = None
@@ -57,11 +62,18 @@ class ConfirmAtCommit(Confirmation):
             self._confirmation_due.set()
 
     def check_room(self) -> bool:
-        if self._count_unconfirmed() < MAX_UNCONFIRMED:
-            return True
-        if not self._waiters:
+        return self._room_within(self._window.size) > 0
+
+    def room_to_start(self) -> int:
+        """The records that were polled may exceed the window, but not by more than its size."""
+        return self._room_within(2 * self._window.size)
+
+    def _room_within(self, limit: int) -> int:
+        """Return how many more attempts fit. If none does, the run waits, so the output must not linger."""
+        room = max(0, limit - self._count_unconfirmed())
+        if not room and not self._waiters:
             self._request_confirmation()
-        return False
+        return room
 
     def new_store(self, tracker: CommitTracker, call: Call) -> _runner.Store:
         unfinished = tracker.in_order_from(call.record.offset)
@@ -102,20 +114,23 @@ class ConfirmAtCommit(Confirmation):
             self._confirmation_due.clear()
             confirming += finished
             finished.clear()
-            waiters = len(self._waiters)
+            waiters, taken, started = len(self._waiters), len(confirming), self._loop.time()
             await asyncio.sleep(0)  # starts the tasks that the handlers have created
             if waiters and confirming:  # some may have been sent since the waiters' own flush
                 self._skip_linger()
             while confirming:
                 if not (count := close_stored(confirming)):
+                    sends = TrackedSends.of(confirming[0], 0.0)
                     try:
-                        await TrackedSends.of(confirming[0], 0.0).confirm()
+                        await sends.confirm()
                     except Exception as error:
-                        self._refuse_commits(_failed(error))
+                        self._refuse_commits(self._failed(error, sends.failed_topic))
                         return
                 del confirming[: count or 1]
+            if taken:
+                self._window.confirmed(taken, self._loop.time() - started)
             self._wake_waiters(waiters)
-            self._run.on_capacity_freed()
+            self._run.poll_and_dispatch()
 
     def _wake_waiters(self, count: int) -> None:
         for waiter in self._waiters[:count]:
@@ -133,7 +148,21 @@ class ConfirmAtCommit(Confirmation):
                 self.stop_without_committing(error)
 
     def _not_acknowledged(self) -> FlyqError:
-        return CommitFailed(f"the run stopped before its output was acknowledged, so {_REDELIVERED}")
+        return CommitFailed(f"the run stopped before its output was acknowledged, so {_REDELIVERED}{self._repeats()}")
+
+    def _failed(self, cause: Exception, topic: str | None) -> DeliveryFailed:
+        destination = "" if topic is None else f"; it was sent to topic {topic!r}"
+        message = f"a handler's send failed, so {_REDELIVERED}: {describe(cause).summary}{destination}{self._repeats()}"
+        error = DeliveryFailed(message, {"error": type(cause).__name__})
+        error.__cause__ = cause
+        return error
+
+    def _repeats(self) -> str:
+        """Name the records that have started since the last commit, as the end of a message."""
+        ranges = list(filter(None, map(_uncommitted_range, self._session.assignments.by_key.values())))
+        if len(ranges) > _MAX_NAMED_PARTITIONS:
+            ranges[_MAX_NAMED_PARTITIONS:] = [f"those of {len(ranges) - _MAX_NAMED_PARTITIONS} more partitions"]
+        return f"; the input that will repeat is {', '.join(ranges)}" if ranges else ""
 
     # -- ending ----------------------------------------------------------------------------------------------
 
@@ -160,8 +189,8 @@ class ConfirmAtCommit(Confirmation):
         await super().end(commit_seconds)  # without an offset, a partition's next owner could start at the log end
 
 
-def _failed(cause: Exception) -> DeliveryFailed:
-    message = f"a handler's send failed, so {_REDELIVERED}: {describe(cause).summary}"
-    error = DeliveryFailed(message, {"error": type(cause).__name__})
-    error.__cause__ = cause
-    return error
+def _uncommitted_range(owned: AssignedPartition) -> str | None:
+    first, last = owned.rewind_offset, owned.highest_started
+    if owned.tp is None or not owned.has_uncommitted or not 0 <= first <= last:
+        return None
+    return f"{owned.tp.topic}-{owned.tp.partition} offsets {first} to {last}"

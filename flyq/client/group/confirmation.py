@@ -7,6 +7,7 @@ A `Runner` holds one `Confirmation`. This class implements `confirm="attempt"`, 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -105,11 +106,15 @@ class Confirmation:
         if not self._session.assignments.offsets_to_commit():
             self._session.restore_auto_commits()
 
-    # -- polling ---------------------------------------------------------------------------------------------
+    # -- limits ----------------------------------------------------------------------------------------------
 
     def check_room(self) -> bool:
         """Return whether there is room for the output of more records. If not, hasten its confirmation."""
         return True
+
+    def room_to_start(self) -> int:
+        """Return how many more records may start. After 0, `Run.poll_and_dispatch` is called when there is room."""
+        return sys.maxsize
 
     def is_full_of_early_output(self) -> bool:
         """Whether output that waits for earlier records keeps every partition from being polled."""

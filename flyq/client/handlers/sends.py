@@ -16,7 +16,7 @@ from flyq.client.producer.attempt import AttemptOutput, Send
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.misuse import NOT_AWAITED, misuse
 from flyq.client.producer.producer import marked_as_coroutine_function
-from flyq.client.producer.results import SendResults
+from flyq.client.producer.results import SendResults, batches_of
 from flyq.client.records import RecordMetadata
 from flyq.host import accelerator
 from flyq.model.errors import FlyqError, UsageError
@@ -44,6 +44,8 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
     _failed_tasks: tuple[asyncio.Task[Any] | None, ...] = ()
     _is_closed: bool = False
     _has_warned: bool = False
+    failed_topic: str | None = None
+    """The topic of the result whose error `confirm` has raised, if it is known."""
 
     @classmethod
     def of(cls, attempt: Unconfirmed, started: float) -> TrackedSends:
@@ -98,7 +100,12 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
                 await self.finish_calls()
                 if not self._results:
                     return
-                await _confirm(result := self._results.pop())
+                result = self._results.pop()
+                try:
+                    await _confirm(result)
+                except Exception:
+                    self.failed_topic = _topic_of(result)
+                    raise
                 if self._results and type(result) is Delivery:
                     _drop_stored(self._results)
         finally:
@@ -164,6 +171,12 @@ def _drop_stored(results: list[Any]) -> None:
                 break
             stored.add(batch)
     results.append(result)
+
+
+def _topic_of(result: Any) -> str | None:
+    if isinstance(result, SendResults):  # without a batch if the producer itself has rejected every record
+        return next((batch.topic for batch in batches_of(result._parts)), None)
+    return result._batch.topic if isinstance(result, Delivery) else getattr(result, "_topic", None)
 
 
 async def _confirm(result: Any) -> None:

@@ -112,7 +112,7 @@ async def test_a_commit_waits_for_the_output_but_not_for_its_linger(client, opti
             copier = Copier(consumer, producer, shutdown_timeout_ms=LONG_MS)
             await copier.handled()
             triggered = asyncio.create_task(trigger(copier))
-            await until(lambda: consumer._runner._waiters)
+            await until(lambda: consumer._runner._confirmation._waiters)
             assert await committed(client) == 0
         await asyncio.wait_for(triggered, HANG_SECONDS)
         await until(lambda: committed(client))
@@ -131,7 +131,7 @@ async def test_a_stop_without_acknowledgements_returns_to_the_last_commit(addres
                 await copier.handled()
                 for _ in range(cancellations - 1):
                     copier.run.cancel()
-                    await until(lambda: consumer._runner._waiters)
+                    await until(lambda: consumer._runner._confirmation._waiters)
                 await copier.stop()
                 assert await consumer.position(IN) == 0
                 await consumer.commit()
@@ -189,15 +189,21 @@ async def leaves_a_helper(producer):
 )
 async def test_a_failed_send_ends_the_run_at_the_last_commit(client, fail):
     async def before(record, producer):
+        started.append(record.offset)
         if record.offset == 10:
             await consumer.commit()
         elif record.offset == BAD:
             await fail(producer)
 
-    producer = client.producer(raise_errors=fail is flushes)
+    started, producer = [], client.producer(raise_errors=fail is flushes)
     async with reader(client) as consumer:
         with pytest.raises(DeliveryFailed, match="will be delivered again") as raised:
             (await Copier(consumer, producer, before, dead_letter_topic="out").ended()).result()
+        last = int(raised.value.message.partition("the input that will repeat is in-0 offsets 10 to ")[2])
+        assert last - started[-1] in (0, 1)  # the next record's task may have been created
+        topic = {sends_many: "out", to_missing_topic: "missing", forgets_await: None, leaves_a_task: None}
+        if (name := topic.get(fail, REJECTED)) is not None:
+            assert f"sent to topic {name!r}" in raised.value.message
         assert raised.value.details == {"error": type(raised.value.__cause__).__name__}
         assert await consumer.position(IN) == 10
     assert await committed(client) == 10
@@ -215,7 +221,7 @@ async def test_a_group_without_an_offset_does_not_skip_the_records_of_a_failed_r
             copier = Copier(consumer, producer, lambda _, producer: rejected(producer))
             await copier.handled(1)
             triggered = asyncio.create_task(trigger(copier))
-            await until(lambda: consumer._runner._waiters)
+            await until(lambda: consumer._runner._confirmation._waiters)
         await asyncio.wait_for(triggered, HANG_SECONDS)
         await copier.ended()
         await until(lambda: committed(client))
@@ -230,7 +236,7 @@ async def test_a_commit_that_waits_for_a_failing_send_is_not_made(client, trigge
             copier = Copier(consumer, producer, lambda _, producer: rejected(producer))
             await copier.handled()
             triggered = asyncio.create_task(trigger(copier))
-            await until(lambda: consumer._runner._waiters)
+            await until(lambda: consumer._runner._confirmation._waiters)
         [outcome] = await asyncio.gather(triggered, return_exceptions=True)
         assert isinstance(outcome, DeliveryFailed) == (trigger is TRIGGERS["explicit"][1])
         assert isinstance((await copier.ended()).exception(), DeliveryFailed)
@@ -309,12 +315,25 @@ async def test_polling_waits_while_too_many_records_are_unconfirmed(client, monk
         await client.producer().send_many("in", [b""] * 5_000)
         with held(producer):
             copier = Copier(consumer, producer)
-            await until(lambda: consumer._runner and consumer._runner._waiters)
+            await until(lambda: consumer._runner and consumer._runner._confirmation._waiters)
             await committed(client)  # lets the polled records finish
             assert len(copier.calls) < 2_100
         await copier.handled(COUNT + 5_000)
         await copier.stop()
     assert await committed(client) == COUNT + 5_000
+
+
+async def test_handlers_wait_while_their_output_is_not_confirmed(client):
+    async with client.producer(linger_ms=60_000) as producer, reader(client) as consumer:
+        await client.producer().send_many("in", [(b"key", b"")] * 200)
+        with held(producer):
+            copier = Copier(consumer, producer)
+            await copier.handled(64)
+            await committed(client)  # lets further handlers start
+            assert len(copier.calls) == 64
+        await copier.handled(COUNT + 200)
+        await copier.stop()
+    assert await committed(client) == COUNT + 200
 
 
 async def test_the_option_does_not_outlast_its_run(client):

@@ -6,6 +6,7 @@ Other checkers count from the acknowledged records, so they cannot see a program
 import asyncio
 import contextlib
 import re
+import signal
 import sys
 from operator import itemgetter
 from random import Random
@@ -19,6 +20,7 @@ from tests.support.clients import record_movers as ways
 from tests.support.clusters.cluster import ProcessCluster
 from tests.support.commands import environment
 from tests.support.network.slow_link import DOWN, UP, SlowLink
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -84,9 +86,9 @@ class Site:
                     missing.difference_update((record.key, record.value) for record in records)
         process.terminate()
 
-    async def stored(self):
+    async def stored(self, topic="out"):
         found = []
-        async with self.client.consumer("out", auto_offset_reset="earliest") as consumer:
+        async with self.client.consumer(topic, auto_offset_reset="earliest") as consumer:
             # The end of the log, because a transaction's markers are written after its commit.
             ends = await self.client.admin.list_offsets(dict.fromkeys(consumer.assignment, "log_end"))
             while [tp for tp, end in ends.items() if await consumer.position(tp) < end.offset]:
@@ -181,6 +183,9 @@ WAYS = {
     ways.confirm_at_commit_sync: (UP, PAST_CLOSE_TIMEOUT, None),
     ways.queue_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.transactional_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
+    ways.batch_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
+    ways.batch_confirm_at_commit: (UP, PAST_CLOSE_TIMEOUT, None),
+    ways.transactional_batch_worker: (UP, PAST_CLOSE_TIMEOUT, None),
     ways.outbox_relay: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.replay: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.backup: (DOWN, PAST_REQUEST_TIMEOUT, defaults),
@@ -191,6 +196,8 @@ AT_LEAST_ONCE = (
     ways.group_worker,
     ways.confirm_at_commit,
     ways.confirm_at_commit_sync,
+    ways.batch_worker,
+    ways.batch_confirm_at_commit,
     ways.queue_worker,
     ways.shared_producer,
 )
@@ -212,3 +219,73 @@ async def test_the_whole_input_arrives(tmp_path, way, condition):
     assert arrived == sent
     is_equal = sorted(output, key=order) == sorted(site.records, key=order)  # too large for pytest's diff
     assert is_equal, "records were changed or reordered"
+
+
+_BATCH_WORKER = """
+import os, sys, flyq
+def copy(records, producer):
+    for record in records:
+        if record.value.startswith(b"000700"):
+            raise ValueError("a bad record")
+        producer.send("out", record.value, key=record.key)
+mode, name = sys.argv[1:]
+with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"], client_id="copier") as client:
+    producer = client.producer(transactional_id=name if mode == "exactly_once" else None)
+    options = {"exactly_once": producer} if mode == "exactly_once" else {"confirm": mode}
+    options |= {"producer": producer, "retry": flyq.Retry(2, "10ms"), "dead_letter_topic": "dead"}
+    group = {"group_id": "g", "auto_commit_interval_ms": 500}
+    with client.consumer("in", auto_offset_reset="earliest", **group) as consumer:
+        consumer.run(copy, batch_size=20, batch_wait_ms=50, **options)
+"""
+
+
+@pytest.mark.parametrize(
+    "mode", ["exactly_once", *(pytest.param(mode, marks=pytest.mark.heavy) for mode in ("attempt", "commit"))]
+)
+async def test_batches_arrive_through_rebalances_a_kill_a_quota_and_a_bad_record(tmp_path, mode):
+    async def start(name):
+        servers = environment(FLYQ_BOOTSTRAP_SERVERS=",".join(site.addresses))
+        workers.append(
+            await asyncio.create_subprocess_exec(sys.executable, "-c", _BATCH_WORKER, mode, name, env=servers)
+        )
+
+    async def progress(count):
+        """Wait until the group has committed `count` records."""
+
+        async def is_reached():
+            assert all(worker.returncode in (None, 0, -signal.SIGKILL) for worker in workers)
+            with contextlib.suppress(flyq.errors.UnknownGroup):
+                return sum(each.offset for each in (await admin.group_offsets("g")).values()) >= count
+            return False
+
+        await until(is_reached, seconds=120)
+
+    workers = []
+    async with Site(tmp_path, ways.batch_worker, quota).started() as site:
+        admin = site.client.admin
+        await admin.create_topics({topic: {"num_partitions": ways.PARTITIONS} for topic in ("in", "out", "dead")})
+        assert (await site.client.producer().send_many("in", site.records)).first_error is None
+        await admin.alter_group("g", {"session.timeout.ms": "4s", "heartbeat.interval.ms": "200ms"})
+        await admin.alter_quota("client:copier", {"bytes_in_per_second": site.size // site.seconds})
+        try:
+            await start("first")
+            await progress(100)
+            await start("second")
+            await progress(600)
+            workers[0].kill()
+            await start("first")  # aborts the open transaction of its predecessor
+            await progress(1_000)
+            workers[1].terminate()
+            await progress(len(site.records))
+        finally:
+            for worker in workers:
+                with contextlib.suppress(ProcessLookupError):
+                    worker.kill()
+                await worker.wait()
+        output, letters = await site.stored(), await site.stored("dead")
+    if mode != "exactly_once":
+        assert len(output) < 1.5 * len(site.records), "too much output was repeated"
+        output, letters = list(dict.fromkeys(output)), list(dict.fromkeys(letters))
+    assert letters == [site.records.pop(700)]
+    is_equal = sorted(output, key=itemgetter(0)) == sorted(site.records, key=itemgetter(0))
+    assert is_equal, f"{len(output)} of {len(site.records)} records arrived, or they were changed or reordered"

@@ -93,6 +93,29 @@ async def test_one_trace(
     }
 
 
+async def test_the_span_of_a_list_links_to_the_sends_of_its_records(
+    spans: InMemorySpanExporter, client: Client, flyq_broker: FlyqBroker
+) -> None:
+    async def handle(records: list[ConsumerRecord]) -> None:
+        if records[-1].value == b"bad":
+            raise KeyError
+
+    await client.producer().send_many("jobs", [b"a", b"b"])
+    await client.producer().send_and_wait("jobs", b"bad")
+    async with (
+        asyncio.TaskGroup() as tasks,
+        client.consumer("jobs", group_id="g", auto_offset_reset="earliest") as reader,
+    ):
+        tasks.create_task(reader.run(handle, batch_size=3, retry=Retry(1), dead_letter_topic="dead"))
+        await flyq_broker.aio.read_records("dead", 1, timeout=HANG_SECONDS)
+
+    single = "send jobs > process jobs"
+    assert paths(spans) == ["process jobs", *["send jobs"] * 2, *[single] * 3, f"{single} > send dead"]
+    *sends, whole = (each for each in spans.get_finished_spans() if each.parent is None)
+    assert {link.context.span_id for link in whole.links} == {each.context.span_id for each in sends}
+    assert whole.attributes is not None and whole.attributes["messaging.batch.message_count"] == 3
+
+
 @pytest.mark.slow
 async def test_exactly_once_output_continues_the_trace(
     spans: InMemorySpanExporter, client: Client, flyq_broker: FlyqBroker

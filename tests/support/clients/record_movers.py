@@ -39,6 +39,9 @@ async def copy(record, producer):
     await producer.send("out", record.value, key=record.key)
 def copy_in_thread(record, producer):
     producer.send("out", record.value, key=record.key)
+async def copy_batch(records, producer):
+    for record in records:
+        await copy(record, producer)
 """
 _CONFIRM_AT_COMMIT = f"""
 import os, flyq
@@ -128,6 +131,18 @@ async def queue_worker(site):
 
 async def transactional_worker(site):
     return await _work(site, "handlers:copy -t in --transactional-id copier")
+
+
+async def batch_worker(site):
+    return await _work(site, "handlers:copy_batch -t in --batch-size 100")
+
+
+async def batch_confirm_at_commit(site):
+    return await _work(site, "handlers:copy_batch -t in --batch-size 100 --batch-wait 100ms --confirm commit")
+
+
+async def transactional_batch_worker(site):
+    return await _work(site, "handlers:copy_batch -t in --batch-size 100 --transactional-id copier")
 
 
 async def outbox_relay(site):
