@@ -12,14 +12,14 @@ from concurrent.futures import Executor
 from datetime import timedelta
 from functools import partial, partialmethod
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar, Unpack, overload
+from typing import Any, Generic, Literal, TypeVar
 
 from flyq.client import records
 from flyq.client.arguments import check_listener, checked
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.coroutines import run_blocking
 from flyq.client.group.consumer import GroupConsumer
-from flyq.client.handlers.settings import RunOptions, RunSettings
+from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering
 from flyq.client.producer.producer import NOT_TRANSACTIONAL
 from flyq.client.records import (
@@ -231,22 +231,6 @@ class Consumer(Generic[K, V]):
             raise UsageError("subscribe requires a consumer group: pass group_id to client.consumer(...)")
         self._run("subscribe()", partial(inner.subscribe, *topics))
 
-    @overload
-    def run(
-        self,
-        handler: Handler[K, V] | ProducingHandler[K, V],
-        *,
-        batch_size: None = None,
-        **options: Unpack[RunOptions[Producer[Any, Any]]],
-    ) -> None: ...
-    @overload
-    def run(
-        self,
-        handler: BatchHandler[K, V] | ProducingBatchHandler[K, V],
-        *,
-        batch_size: int,
-        **options: Unpack[RunOptions[Producer[Any, Any]]],
-    ) -> None: ...
     @same_doc(AsyncConsumer.run)
     @checked
     def run(

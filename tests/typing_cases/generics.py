@@ -51,6 +51,9 @@ def on_orders(records: list[flyq.ConsumerRecord[str, Order]]) -> None: ...
 async def untyped(consumer: Consumer, producer: Producer) -> None:
     assert_type((await consumer.getone()).key, bytes | None)
     await consumer.run(on_bytes)
+    await consumer.run(on_orders, batch_size=10)  # type: ignore[arg-type]
+    await consumer.run(lambda record: record.offset)
+    await consumer.run(lambda records: records[0].offset, batch_size=10)
     messages = [flyq.Message(b"v"), flyq.Message(None, b"k")]
     await producer.send_many("t", messages)
     await client.producer().send("t", "text")  # type: ignore[arg-type]
@@ -65,8 +68,6 @@ async def typed() -> None:
             assert_type(batch.records[0].value, Order | None)
         await orders.run(on_order)
         await orders.run(on_orders, batch_size=10, batch_wait_ms=5)
-        await orders.run(on_orders)  # type: ignore[arg-type]
-        await orders.run(on_order, batch_size=10)  # type: ignore[arg-type]
         await orders.run(on_bytes)  # type: ignore[arg-type]
     async with client.producer(value_serializer=codecs.cbor(Order)) as producer:
         await producer.send_many("t", [Order(1), (b"k", None), flyq.Message(Order(2))])

@@ -18,7 +18,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from numbers import Real
 from types import TracebackType
-from typing import Any, Generic, Literal, NamedTuple, Unpack, overload
+from typing import Any, Generic, Literal, NamedTuple
 
 from flyq.client.arguments import checked, is_partition, to_ms, to_timestamp, wrong_type
 from flyq.client.cluster.cluster import Cluster
@@ -33,7 +33,7 @@ from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
 from flyq.client.decoder_outages import MIN_RETRY_SECONDS
-from flyq.client.handlers.settings import RunOptions, RunSettings
+from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.transaction import OffsetSource
@@ -685,22 +685,6 @@ class Consumer(Generic[K, V]):
         """
         raise _group_required("committed")
 
-    @overload
-    async def run(
-        self,
-        handler: Handler[K, V] | ProducingHandler[K, V],
-        *,
-        batch_size: None = None,
-        **options: Unpack[RunOptions[Producer[Any, Any]]],
-    ) -> None: ...
-    @overload
-    async def run(
-        self,
-        handler: BatchHandler[K, V] | ProducingBatchHandler[K, V],
-        *,
-        batch_size: int,
-        **options: Unpack[RunOptions[Producer[Any, Any]]],
-    ) -> None: ...
     @checked
     async def run(
         self,

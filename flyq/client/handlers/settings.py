@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from datetime import timedelta
 from math import inf
-from typing import Any, Generic, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from flyq.client.arguments import to_ms
 from flyq.client.handler_batches import Batching
@@ -14,35 +14,12 @@ from flyq.client.handlers.call import Caller
 from flyq.client.handlers.contexts import ContextScope
 from flyq.client.handlers.failure import FailureLogger
 from flyq.client.handlers.rate_limit import Rate
-from flyq.client.options import Ordering
 from flyq.client.producer.producer import Producer
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.model.errors import UsageError
 
-P = TypeVar("P")
 Confirm: TypeAlias = Literal["attempt", "commit"]
-
-
-class RunOptions(TypedDict, Generic[P], total=False):
-    """For type checkers: the arguments of `Consumer.run` that do not depend on the kind of handler.
-
-    `P` is the client's producer class.
-    """
-
-    concurrency: int
-    ordering: Ordering
-    retry: Retry | None
-    dead_letter_topic: str | None
-    shutdown_timeout_ms: int | timedelta
-    handle_sigterm: bool
-    executor: Executor | None
-    exactly_once: P | None
-    producer: P | None
-    context_scope: ContextScope
-    confirm: Confirm
-    batch_wait_ms: int | timedelta
-    rate_limit: str | None
 
 
 class Supervision(NamedTuple):

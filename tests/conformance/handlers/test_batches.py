@@ -11,7 +11,6 @@ from multiprocessing import get_context
 import pytest
 
 import flyq
-from flyq.client.handlers.settings import RunOptions
 from flyq.errors import DeliveryFailed, HandlerFailed, TransactionAborted, UsageError
 from flyq.model.dead_letters import REPLAY_HEADER, fingerprint
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
@@ -347,10 +346,3 @@ async def test_invalid_options_are_refused(client, options, message):
     async with reader(client) as consumer:
         with pytest.raises(UsageError, match=message):
             await consumer.run(print, **options)
-
-
-def test_type_checkers_know_every_option():
-    assert set(inspect.signature(flyq.Consumer.run).parameters) == {
-        *("self", "handler", "batch_size"),
-        *RunOptions.__annotations__,
-    }
