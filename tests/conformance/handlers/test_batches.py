@@ -265,6 +265,12 @@ async def test_the_records_of_a_hung_list_wait_for_its_thread(client, caplog):
     assert (calls[2:-1], await stored(client, "dead")) == ([[4], [5], [6], [7]], [])
 
 
+async def test_the_rate_limit_counts_calls(client):
+    async with Copier(client, rate_limit="1/h") as copier:
+        await copier.finished(SIZE)
+    assert copier.calls == [[0, 1, 2, 3]]
+
+
 @pytest.mark.parametrize("wait_ms", [0, LONG_MS])
 async def test_a_seek_discards_the_lists_that_have_not_started(client, wait_ms):
     def after(offsets):
