@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.limits import (
     CONNECTION_BYTE_BUDGET,
     HELLO_TIMEOUT_MS,
@@ -95,3 +96,4 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     hello_timeout_ms: int = HELLO_TIMEOUT_MS
     connection_limit: ConnectionLimit | None = None
     """The limit that the client ports share, for monitoring."""
+    initial_feature_level: int = HIGHEST_LEVEL

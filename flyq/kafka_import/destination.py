@@ -43,6 +43,11 @@ class Destination:
         return self._remote.supported_level
 
     @property
+    def may_have_old_programs(self) -> bool:
+        """Whether the cluster may have run a release before 0.9, according to the last call of `metadata`."""
+        return self._remote.risks.earlier_release or self.supported_level < SKIP_EPOCHS_LEVEL
+
+    @property
     def has_remote_store(self) -> bool:
         """Whether the broker that answered the last call of `metadata` has `storage.remote_url`."""
         return self._remote.has_remote_store

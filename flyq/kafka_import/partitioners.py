@@ -42,7 +42,7 @@ class PartitionerMatcher:
         name, doubt = choose_partitioner(sample, state.partitioner)
         if partitioner_level(name) > max(self._flyq.supported_level, 1):
             name, doubt = state.partitioner, f"{name} placed its keys, but not every broker is upgraded to have it"
-        elif partitioner_level(name) > 1 and name != configs.get(PARTITIONER):
+        elif partitioner_level(name) > 1 and name != configs.get(PARTITIONER) and self._flyq.may_have_old_programs:
             self._report.warn(
                 f"{topic.name} gets partitioner={name}, which needs FlyQ's own producers to be 0.7 or newer"
             )

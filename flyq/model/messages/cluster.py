@@ -78,7 +78,8 @@ class DescribeClusterResponse(Message):
     """The cluster as the responding broker sees it. `index` is the Raft index of that broker's metadata.
 
     `controller` is the Raft leader. The fields from `partitions` to `reassigning` count partitions.
-    `unregistered` are the ids of the members that have never started.
+    `unregistered` are the ids of the members that have never started. `created_since_0_9` says that the cluster is
+    known never to have run an earlier release.
     """
 
     cluster_id: str
@@ -94,6 +95,7 @@ class DescribeClusterResponse(Message):
     reassigning: int = 0
     transactional_ids: int = 0
     unregistered: list[int] = field(default_factory=list)
+    created_since_0_9: bool = False
 
 
 # -- describe_partitions (13) -----------------------------------------------------------------------------

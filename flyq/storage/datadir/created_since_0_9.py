@@ -8,9 +8,11 @@ configuration or the metadata would prevent a rollback to 0.8.0.
 from __future__ import annotations
 
 from flyq.host.filesystem import FileSystem, write_durably
+from flyq.storage.datadir.directory import translate_os_errors
 
 CREATED_SINCE_0_9_FILE = "auto-demote"
 """Named after its first effect. Released versions read this name."""
+_LEVEL_OF_0_9 = 13
 
 
 def is_created_since_0_9(fs: FileSystem, data_dir: str) -> bool:
@@ -20,3 +22,10 @@ def is_created_since_0_9(fs: FileSystem, data_dir: str) -> bool:
 def mark_created_since_0_9(fs: FileSystem, data_dir: str) -> None:
     """Create the empty file durably. Raises `OSError`."""
     write_durably(fs, f"{data_dir}/{CREATED_SINCE_0_9_FILE}", b"")
+
+
+def mark_new_standalone(fs: FileSystem, data_dir: str, offered_level: int) -> None:
+    """Create the file if a new standalone broker starts at a level that earlier releases lack. Raises `FlyqError`."""
+    if offered_level >= _LEVEL_OF_0_9:
+        with translate_os_errors(f"writing {CREATED_SINCE_0_9_FILE}", data_dir):
+            mark_created_since_0_9(fs, data_dir)

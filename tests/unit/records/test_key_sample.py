@@ -83,13 +83,18 @@ def test_a_few_keys_in_explicit_partitions_prove_nothing(count):
 
 @pytest.mark.parametrize(
     ("name", "level", "chosen", "warning"),
-    [(JAVA, 0, JAVA, None), (SARAMA, 11, SARAMA, "0.7 or newer"), (SARAMA, 10, "", "not every broker is upgraded")],
+    [
+        (JAVA, 0, JAVA, None),
+        (SARAMA, 13, SARAMA, None),
+        (SARAMA, 11, SARAMA, "0.7 or newer"),
+        (SARAMA, 10, "", "not every broker is upgraded"),
+    ],
 )
 async def test_the_import_looks_past_offsets_without_records(name, level, chosen, warning):
     """Each partition ends with an aborted transaction."""
 
     class Copies:
-        supported_level = level
+        supported_level, may_have_old_programs = level, level < 13
 
         async def read_batches(self, copy, offset, max_bytes):
             keys = [key for key in KEYS if KEY_HASHES[name](key) % 2 == copy.tp.partition]

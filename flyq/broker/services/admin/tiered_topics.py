@@ -12,7 +12,7 @@ from flyq.metadata.image.image import TopicState
 from flyq.model.config_input import normalize_tiered
 from flyq.model.errors import InvalidConfig
 from flyq.model.feature_levels import TIERED_LEVEL
-from flyq.model.tiered_config import REMOTE_STORAGE, TIERED_DEFAULTS, is_tiered, tiered_settings
+from flyq.model.tiered_config import OLD_BACKUPS_WARNING, REMOTE_STORAGE, TIERED_DEFAULTS, is_tiered, tiered_settings
 from flyq.model.topic_config import tiering_conflicts
 
 _log = logging.getLogger("flyq.remote")
@@ -55,7 +55,8 @@ class TieredTopics:
             result = await self._proposer.change(RecordRemoteStore(store_id), deadline, level=TIERED_LEVEL)
             if result["store_id"] != store_id:  # another broker made the first use at the same time
                 await context.agree_on_store(dry_run)
-            _log.warning("`backup create` of FlyQ 0.8 and earlier fails while any topic is tiered; upgrade backup jobs")
+            if not context.created_since_0_9:
+                _log.warning("%s", OLD_BACKUPS_WARNING)
 
 
 def restorable_configs(context: ClusterContext, configs: Mapping[str, str]) -> dict[str, str]:

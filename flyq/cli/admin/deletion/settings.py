@@ -63,7 +63,7 @@ async def alter_topics(
             confirm_or_continue(f"{risk}Continue?")
     outcomes = await send(validate_only=dry_run)
     if any(outcome.error is None for outcome in outcomes.values()):
-        warn_of_tiering(values)
+        await warn_of_tiering(client, values)
     show_topic_warnings(outcomes.values())
     return outcomes
 
