@@ -14,14 +14,14 @@ from flyq.host.ports import free_ports
 from flyq.security.tls.port_tls import client_tls
 from tests.compat.fork_servers import start_server
 from tests.compat.versions import CURRENT, Version
-from tests.support.clusters.cluster import Node, ProcessCluster
+from tests.support.clusters.cluster import AT_LOWEST_LEVEL, Node, ProcessCluster
 
 
-async def launch(version: Version, *nodes: Node) -> None:
+async def launch(version: Version, *nodes: Node, **settings: str) -> None:
     """Start brokers without waiting for them."""
     for node in nodes:
         command = ("flyq", "serve", "-c", node.directory / "flyq.toml")
-        env = version.environment(FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS="500")
+        env = version.environment(FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS="500", **settings)
         if version.can_fork:
             node.process = version.fork(command, env, node.log, network=node.network)
         else:
@@ -32,9 +32,9 @@ async def launch(version: Version, *nodes: Node) -> None:
         node.expect_running = True
 
 
-async def start(version: Version, *nodes: Node) -> None:
+async def start(version: Version, *nodes: Node, **settings: str) -> None:
     """Start brokers and wait until they are ready."""
-    await launch(version, *nodes)
+    await launch(version, *nodes, **settings)
     for node in nodes:
         await node.ready()
 
@@ -57,8 +57,13 @@ def enable_kafka(cluster: ProcessCluster, *nodes: Node) -> list[int]:
 
 
 @contextlib.asynccontextmanager
-async def deploy(version: Version, directory: Path, kind: str, *, kafka: bool = False) -> AsyncIterator[ProcessCluster]:
-    """Run a `standalone` broker or a secured `cluster` of three. `version` writes all data and certificates."""
+async def deploy(
+    version: Version, directory: Path, kind: str, *, kafka: bool = False, may_roll_back: bool = False
+) -> AsyncIterator[ProcessCluster]:
+    """Run a `standalone` broker or a secured `cluster` of three. `version` writes all data and certificates.
+
+    With `may_roll_back`, the working tree starts at the lowest feature level, as releases up to 0.9.0 do.
+    """
     start_server(CURRENT.root, CURRENT.environment())  # Waiting for it later would block the clients of the test.
     cluster = ProcessCluster(directory, 1 if kind == "standalone" else 3, shim=False)
     if kind == "standalone":
@@ -70,7 +75,7 @@ async def deploy(version: Version, directory: Path, kind: str, *, kafka: bool = 
     if kafka:
         enable_kafka(cluster, *cluster.nodes.values())
     try:
-        await start(version, *cluster.nodes.values())
+        await start(version, *cluster.nodes.values(), **(AT_LOWEST_LEVEL if may_roll_back and version == CURRENT else {}))
         yield cluster
     finally:
         print(cluster.logs())  # pytest shows this if the test fails

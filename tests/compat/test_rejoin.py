@@ -8,14 +8,14 @@ import pytest
 
 from tests.compat.deployment import replace, start
 from tests.compat.versions import CURRENT, Version, on_releases
-from tests.support.clusters.cluster import ProcessCluster
+from tests.support.clusters.cluster import AT_LOWEST_LEVEL, ProcessCluster
 
 pytestmark = pytest.mark.slow
 
 
 @on_releases("0.3.0")
 async def test_each_version_rejoins_under_a_leader_of_the_other(release: Version, tmp_path: Path) -> None:
-    async with ProcessCluster(tmp_path / "cluster", 3, shim=False) as cluster:
+    async with ProcessCluster(tmp_path / "cluster", 3, AT_LOWEST_LEVEL, shim=False) as cluster:
         await (await cluster.client()).admin.create_topics({"kept": None})
         one, two, three = cluster.nodes.values()
         await replace(cluster, release, three)
