@@ -75,7 +75,9 @@ async def deploy(
     if kafka:
         enable_kafka(cluster, *cluster.nodes.values())
     try:
-        await start(version, *cluster.nodes.values(), **(AT_LOWEST_LEVEL if may_roll_back and version == CURRENT else {}))
+        await start(
+            version, *cluster.nodes.values(), **(AT_LOWEST_LEVEL if may_roll_back and version == CURRENT else {})
+        )
         yield cluster
     finally:
         print(cluster.logs())  # pytest shows this if the test fails

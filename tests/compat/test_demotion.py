@@ -76,7 +76,10 @@ async def test_a_rolling_upgrade_while_a_broker_is_demoted(release, tmp_path):
 @on_releases("0.8.0")
 async def test_a_new_cluster_can_roll_back(release, tmp_path):
     settings = {"FLYQ_BROKER__INITIAL_FEATURE_LEVEL": "12"}
-    async with ProcessCluster(tmp_path / "cluster", 3, settings, shim=False) as cluster, Traffic(cluster, rate=5) as traffic:
+    async with (
+        ProcessCluster(tmp_path / "cluster", 3, settings, shim=False) as cluster,
+        Traffic(cluster, rate=5) as traffic,
+    ):
         await traffic.acknowledged(2)
         await replace(cluster, release, *cluster.nodes.values())
         await traffic.verify()

@@ -8,6 +8,7 @@ import pytest
 
 from tests.compat.deployment import replace
 from tests.compat.versions import Version, on_releases
+from tests.support.clusters.cluster import AT_LOWEST_LEVEL
 from tests.support.clusters.traffic import Traffic
 from tests.support.network.netns import NetnsCluster, Network
 from tests.support.storage.loop_disk import require_privileges
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.slow
 async def test_a_cut_off_controller_hands_over_to_a_released_broker(release: Version, tmp_path: Path) -> None:
     require_privileges("ip")
     with Network(3) as network, network.entered():
-        async with NetnsCluster(tmp_path / "cluster", network) as cluster:
+        async with NetnsCluster(tmp_path / "cluster", network, AT_LOWEST_LEVEL) as cluster:
             await (await cluster.client()).admin.create_topics({"idle": None})
             controller = await cluster.raft_leader()
             await replace(cluster, release, *cluster.others(controller))

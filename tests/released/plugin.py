@@ -26,6 +26,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if Path(flyq.__path__[0]) != config.rootpath / "flyq":
         raise pytest.UsageError(f"expected flyq from {config.rootpath}, imported it from {flyq.__path__[0]}")
+    config.addinivalue_line("markers", "lowest_level: see tests/support/plugins/lowest_level.py")
     config.pluginmanager.register(ReleasedRun(config))
 
 
@@ -51,6 +52,10 @@ class ReleasedRun:
         file = str(collection_path.relative_to(self._root)) + ("/" if collection_path.is_dir() else "")
         is_test = collection_path.is_dir() or collection_path.name.startswith("test_")
         return (self._uses_default_paths and is_test and not suites.runs_by_default(file)) or None
+
+    def pytest_itemcollected(self, item: pytest.Item) -> None:
+        if suites.needs_lowest_level(item.nodeid):
+            item.add_marker("lowest_level")
 
     @pytest.hookimpl(wrapper=True)
     def pytest_make_collect_report(self) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:

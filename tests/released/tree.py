@@ -22,8 +22,12 @@ _TIME_LIMIT = "tests/support/plugins/time_limit.py"
 _CONTEXTS = "tests/support/brokers/contexts.py"
 _DELAYED_WRITES = "tests/support/brokers/delayed_writes.py"
 _PLAIN_RUNNER = "tests/support/clients/plain_runner.py"
+_LOWEST_LEVEL = "tests/support/plugins/lowest_level.py"
 _SET_UP = {
     "consumer._runner._waiters": "consumer._runner._confirmation._waiters",
+    'if not name.startswith("FLYQ_") and name': (
+        'if (name == "FLYQ_BROKER__INITIAL_FEATURE_LEVEL" or not name.startswith("FLYQ_")) and name'
+    ),
     'monkeypatch.setattr(registry, "handler", handle)': "registry.handler = handle",
     '"ProduceRequest" else result\n\n        monkeypatch.setattr(services, "execute", delayed)': (
         '"ProduceRequest" else result\n'
@@ -65,14 +69,14 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (checkout / name).is_dir() else shutil.copy)(checkout / name, tree / name)
     _follow_moves(tree, {name: data.decode() for name, (data, _) in files.items() if _is_product_module(name)})
-    for name in (_CONTEXTS, _DELAYED_WRITES):  # afterwards, so that they are not adapted themselves
+    for name in (_CONTEXTS, _DELAYED_WRITES, _LOWEST_LEVEL):  # afterwards, so that they are not adapted themselves
         shutil.copy(checkout / name, tree / "tests/released")
     if _CONTEXTS in files:  # the release's copy lacks the fields that the contexts have gained since
         shutil.copy(checkout / _CONTEXTS, tree / _CONTEXTS)
     if _PLAIN_RUNNER in files:  # the release's copy replaces runner classes that no longer exist
         shutil.copy(checkout / _PLAIN_RUNNER, tree / _PLAIN_RUNNER)
 
-    options = ["-c", PYTEST_CONFIG, "-p", "tests.released.plugin"]
+    options = ["-c", PYTEST_CONFIG, "-p", "tests.released.plugin", "-p", "tests.released.lowest_level"]
     if not any(name.endswith("/time_limit.py") for name in files):
         shutil.copy(checkout / _TIME_LIMIT, tree / "tests/support")
         options += ["-p", "tests.support.time_limit"]

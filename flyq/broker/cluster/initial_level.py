@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -27,9 +26,6 @@ from flyq.replica.peers.calls import Method
 from flyq.storage.manager import LogManager
 
 _log = logging.getLogger("flyq.broker")
-
-Q = TypeVar("Q")
-R = TypeVar("R")
 
 _CALL_SECONDS = 2.0
 _RETRY_SECONDS = 0.2
@@ -85,17 +81,17 @@ class InitialLevel:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    def after_decision(self, handler: ServiceHandler[Q, R]) -> ServiceHandler[Q, R]:
+    def after_decision(self, handler: ServiceHandler) -> ServiceHandler:
         """Return a handler that does not run between the last founder's registration and the decision."""
         if self._task is None or self._task.done():
             return handler
 
-        async def later(request: ServiceRequest[Q]) -> Reply[R] | None:
+        async def later(request: ServiceRequest) -> Reply | None:
             await self._wait()
             result = handler(request)
             return result if result is None or isinstance(result, Reply) else await result
 
-        def handle(request: ServiceRequest[Q]) -> ServiceResult[R]:
+        def handle(request: ServiceRequest) -> ServiceResult:
             return later(request) if self._seconds_to_wait() else handler(request)
 
         return handle

@@ -241,6 +241,7 @@ async def test_a_transaction_that_commits_after_the_freeze_is_kept(client, path,
 
 
 @pytest.mark.parametrize(("level", "asked", "expected"), [(1, False, 1), (5, False, 5), (5, True, 8), (6, False, 8)])
+@pytest.mark.lowest_level
 async def test_a_backup_prevents_a_rollback_only_if_asked(tmp_path, path, level, asked, expected) -> None:
     async with broker(tmp_path / "data") as client:
         if level == 5:

@@ -35,10 +35,16 @@ async def source(tmp_path, path):
         yield client
 
 
+@pytest.fixture(params=["highest", pytest.param("lowest", marks=pytest.mark.lowest_level)])
+def each_initial_level() -> None:
+    """Run a test on a new cluster, and on one that skips epochs as an upgraded one does."""
+
+
 async def epoch(client, topic="orders"):
     return (await client.admin.describe_partitions([topic]))[0].leader_epoch
 
 
+@pytest.mark.usefixtures("each_initial_level")
 async def test_rebuilt_clusters_with_one_id_and_no_new_records_never_repeat_a_number(source, path, tmp_path):
     cluster_id = (await source.admin.describe_cluster()).cluster_id
     epochs, ids = [await epoch(source)], [0]
@@ -54,6 +60,7 @@ async def test_rebuilt_clusters_with_one_id_and_no_new_records_never_repeat_a_nu
     assert len(set(ids)) == 4
 
 
+@pytest.mark.usefixtures("each_initial_level")
 async def test_positions_go_back_to_the_end_of_the_backup_despite_the_standbys_elections(source, path, tmp_path):
     async with broker(tmp_path / "standby") as standby:
         await standby.admin.restore_backup(path, standby=True)
@@ -75,6 +82,7 @@ async def test_positions_go_back_to_the_end_of_the_backup_despite_the_standbys_e
         await until(is_rewound)
 
 
+@pytest.mark.lowest_level
 async def test_a_cluster_in_use_warns_unless_it_may_raise_its_level(source, path, tmp_path):
     async with kafka_broker(tmp_path) as running, flyq.connect(running.address) as target:
         admin = target.admin
@@ -90,6 +98,7 @@ async def test_a_cluster_in_use_warns_unless_it_may_raise_its_level(source, path
 
 @pytest.mark.parametrize("is_recent", [False, True])
 @pytest.mark.parametrize("topics", [[], ["orders", "newer-than-the-backup"]])
+@pytest.mark.lowest_level
 async def test_a_restarted_cluster_is_protected_or_warns_in_the_preview(
     source, path, tmp_path, monkeypatch, topics, is_recent
 ):
@@ -108,6 +117,7 @@ async def test_a_restarted_cluster_is_protected_or_warns_in_the_preview(
     assert (PRODUCER_IDS_WARNING in previewed) == (bool(topics) and not is_recent)
 
 
+@pytest.mark.usefixtures("each_initial_level")
 async def test_a_producer_that_precedes_the_restore_shares_no_id_with_the_sources(tmp_path, path):
     async def send(running, producer_id):
         async with raw_client(running.kafka_address) as raw:

@@ -146,6 +146,7 @@ def after_each(monkeypatch, step, event):
         pytest.param(aio_kafka, True, id="aiokafka", marks=pytest.mark.heavy),
     ],
 )
+@pytest.mark.lowest_level
 async def test_a_waiting_consumer_starts_at_its_offset(sites, monkeypatch, consume, is_member):
     async with running(consume, sites) as offsets:
         await until(sites.has_members) if is_member else await sites.next_offset_fetch()

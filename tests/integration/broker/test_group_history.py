@@ -106,6 +106,7 @@ async def test_only_expired_offsets_are_logged(client, caplog):
     assert "no unread records" in current[0] and current[1] == "INFO"
 
 
+@pytest.mark.lowest_level
 async def test_a_running_group_forgets_a_dropped_topic(client, groups):
     await client.admin.reset_group_offsets("g", {T: 1, OLD_0: 4, OLD_1: 0})
     async with client.consumer("t", group_id="g") as consumer:

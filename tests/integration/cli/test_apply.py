@@ -183,6 +183,7 @@ def test_pruning_deletes_only_what_was_applied(flyq: Flyq) -> None:
     assert prune("", "--prune-unmanaged") == []
 
 
+@pytest.mark.lowest_level
 def test_a_restarted_cluster_keeps_its_feature_level_until_asked(flyq: Flyq, tmp_path: Path) -> None:
     def apply(address: str, topics: str, *options: str) -> tuple[str, int]:
         text = f"topics: {{{topics}}}".encode()

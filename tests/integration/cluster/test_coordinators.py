@@ -18,6 +18,7 @@ from tests.support.clusters.scaling import shell
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.lowest_level
 async def test_coordinators_move_only_on_request_and_a_member_keeps_its_position(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path / "new") as cluster:
         client = await cluster.client()

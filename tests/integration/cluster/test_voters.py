@@ -49,6 +49,7 @@ async def has_no_controller(node: Node) -> bool:
 
 
 @pytest.mark.heavy
+@pytest.mark.lowest_level
 async def test_one_to_three_to_five_and_back_without_a_failed_write(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path / "new", 1) as cluster, Traffic(cluster, senders=1, rate=10) as traffic:
         admin = (await cluster.client()).admin

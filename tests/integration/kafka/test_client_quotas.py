@@ -116,6 +116,7 @@ async def test_nothing_is_stored_that_cannot_be_enforced(clients):
     assert await admin.describe_quotas() == {}
 
 
+@pytest.mark.lowest_level
 async def test_only_new_subjects_raise_the_feature_level(clients):
     _, raw, broker = clients
     for entity, level in (({"user": "ann"}, 2), ({"client-id": "x"}, 6)):

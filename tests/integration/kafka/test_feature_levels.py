@@ -32,7 +32,7 @@ from tests.support.brokers.evictions import tiered_broker
 from tests.support.kafka.listener import kafka_broker, raw_client
 from tests.support.kafka.requests import batch, produce_request
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.lowest_level]
 
 GUIDE = Path(__file__).parents[3] / "docs/operations/older-releases.md"
 CASES = []

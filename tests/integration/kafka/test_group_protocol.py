@@ -259,6 +259,7 @@ async def test_emptied_group_is_listed_described_and_deleted(client: flyq.Client
     assert [(await raw.call(a.DeleteGroupsRequest(["g"]))).results[0].error_code for _ in range(2)] == [0, 69]
 
 
+@pytest.mark.lowest_level
 async def test_group_is_configured_before_it_exists(client: flyq.Client, raw: RawClient) -> None:
     await client.admin.alter_group("g", remove=["max.members"])
     with pytest.raises(InvalidConfig):

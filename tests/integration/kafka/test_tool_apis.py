@@ -43,6 +43,7 @@ async def producers(raw, topic="t", partition=0):
     return (await raw.call(r.DescribeProducersRequest([r.ProducersQuery(topic, [partition])]))).topics[0].partitions[0]
 
 
+@pytest.mark.lowest_level
 async def test_throttles_are_set_read_and_cleared(raw):
     assert await alter(raw, BROKER, "1", (LEADER_RATE, 1, None)) == 0
     assert await alter(raw, BROKER, "1", (LEADER_RATE, 0, "5"), dry=True) == 0

@@ -99,6 +99,7 @@ async def rig(tmp_path):
         yield made
 
 
+@pytest.mark.lowest_level
 async def test_refused_settings_change_nothing(rig):
     for key, value in [
         ("cleanup.policy", "compact,delete"),
@@ -127,6 +128,7 @@ async def test_a_later_default_neither_compacts_nor_blocks_a_tiered_topic(rig):
 
 
 @pytest.mark.parametrize("has_store", [False, True])
+@pytest.mark.lowest_level
 async def test_the_kafka_port_takes_the_settings_only_with_a_store(tmp_path, has_store):
     async with (
         started(tmp_path, tmp_path / "store" if has_store else None) as rig,

@@ -81,6 +81,7 @@ async def test_plaintext_logins_and_cookies(secure):
         assert logins.check_password("ann", "old") is None
 
 
+@pytest.mark.lowest_level
 async def test_mistakes_change_nothing(secure):
     async with secure.connect() as client:
         admin = client.admin

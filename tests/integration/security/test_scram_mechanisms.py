@@ -56,6 +56,7 @@ async def test_a_replaced_password_works_with_neither_mechanism(secure):
 
 
 @pytest.mark.parametrize("mechanism", BITS)
+@pytest.mark.lowest_level
 async def test_salts_of_any_length_up_to_the_limit(secure, mechanism):
     async def alter(size):
         salted = hashlib.pbkdf2_hmac(f"sha{BITS[mechanism]}", b"p%d" % size, bytes(size), 4096)

@@ -1,4 +1,4 @@
-"""The marker `lowest_level`: the test's brokers have `broker.initial_feature_level = 1`, and stand in for upgraded ones.
+"""The marker `lowest_level`: a test's brokers have `broker.initial_feature_level = 1`, like upgraded ones.
 
 It reaches the brokers in the test's process, and those that are started with `tests.support.commands.environment`.
 """
@@ -10,20 +10,14 @@ from collections.abc import Generator
 import pytest
 from msgspec.structs import replace
 
-from flyq.app.broker import Broker
-
-VARIABLE = "FLYQ_BROKER__INITIAL_FEATURE_LEVEL"
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "lowest_level: new brokers start at feature level 1")
-
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     """A fixture would be too late for those of a wider scope."""
     if not item.get_closest_marker("lowest_level"):
         return (yield)
+    from flyq.app.broker import Broker
+
     create = Broker.__init__
 
     def create_at_lowest_level(self, config, *arguments, **options):
@@ -31,5 +25,5 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Broker, "__init__", create_at_lowest_level)
-        patch.setenv(VARIABLE, "1")
+        patch.setenv("FLYQ_BROKER__INITIAL_FEATURE_LEVEL", "1")
         return (yield)
