@@ -200,7 +200,6 @@ class Broker:
 
     def _settings(self, setup: PeerSetup | None, counts: GatewayCounts) -> BrokerSettings:
         config = self._config
-        advertised = self._advertised
         hosts = [config.listen.host, *(listener.host for listener in self._additional)]
         return BrokerSettings(
             data_dir=config.broker.data_dir,
@@ -215,7 +214,7 @@ class Broker:
             connection_byte_budget=config.limits.connection_byte_budget,
             connection_limit=counts,
             hello_timeout_ms=config.limits.hello_timeout_ms,
-            advertised=advertised,
+            advertised=self._advertised,
             topic_defaults=config.topic_defaults(),
             explicit_topic_defaults=config.explicit_log_keys,
             open_segment_files=config.storage.open_segment_files,
