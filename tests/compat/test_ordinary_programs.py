@@ -178,6 +178,15 @@ async def test_a_script_that_continues_a_load(shop: Shop) -> None:
     assert await shop.results() == lines
 
 
+@SINCE_0_8
+async def test_an_http_client_that_drops_refused_records(shop: Shop) -> None:
+    limits = {"message.timestamp.after.max.ms": "1h", "validators": "key-required"}
+    await shop.client.admin.alter_topics({"results": {"set": limits}})
+    async with shop.start(f"http_uploader http://{shop.cluster.bootstrap}/v1/topics/results/records") as uploader:
+        assert await outcome(uploader) == (0, "timestamps: dropped b d\nkeys: dropped f\n")
+    assert await shop.results() == ["a", "c", "e", "g"]
+
+
 @pytest.mark.heavy
 @SINCE_0_8
 async def test_an_outbox_backlog_under_a_quota_has_no_transaction_timeout(shop: Shop) -> None:

@@ -15,6 +15,8 @@ from flyq.records.header import iter_headers
 
 _POSITION_DETAILS = ("record", "records", "timestamps", OTHERS)
 """These count within a batch, whereas the client knows only the positions in its request."""
+_MAX_TIMESTAMPS_PER_ROW = 100
+"""Every record's error repeats the list, so a response would otherwise grow with the square of their number."""
 
 
 class _Part(NamedTuple):
@@ -77,11 +79,19 @@ class ProduceOutcomes:
     def _fail_whole(self, write: PartitionWrite, error: FlyqError) -> None:
         # Only `KeyRequired` says which of several batches was refused.
         is_located = isinstance(error, KeyRequired) or len(list(iter_headers(write.batches))) == 1
-        refused = self._fail_refused(write, error) if is_located else []
-        cause = message_without_position(error, f"record {write.positions[refused[0]]}" if refused else "a record")
-        others = [position for position in write.positions if position not in self._rows]
+        refused = self._refused(write, error) if is_located else []
+        positions = [write.positions[index] for index, _ in refused]
+        # Clients read these details from the response's error, or from that of any record of the partition.
+        located: dict[str, Any] = {"record": positions[0], "timestamps": positions} if positions else {}
+        shared = _without_positions(error) | {key: value for key, value in located.items() if key in error.details}
+        cause = message_without_position(error, f"record {positions[0]}" if positions else "a record")
+        self._errors.append(type(error)(cause, shared))
+        listed = positions[:_MAX_TIMESTAMPS_PER_ROW]
+        details = shared | {"timestamps": listed} if "timestamps" in shared else shared
         message = f"{cause}; the other records for partition {write.partition} were not written either"
-        self._fail(write.partition, others, type(error)(message, _without_positions(error)))
+        self._fail(write.partition, write.positions, type(error)(message, details))
+        for position, (_, reason) in zip(positions, refused, strict=True):
+            self._fail_record(write.partition, position, reason, listed)
 
     def _separate(self, write: PartitionWrite, error: FlyqError) -> list[_Part]:
         """Fail the records that the error names, and return the others."""
@@ -90,20 +100,23 @@ class ProduceOutcomes:
             positions = iter(write.positions)
             return [_Part(list(islice(positions, count)), 0) for count in counts]
         refusals = self._refusals.get(write.partition, 0)
-        parts = parts_to_resend(len(write.positions), self._fail_refused(write, error), refusals)
+        refused = self._refused(write, error)
+        for index, reason in refused:
+            self._fail_record(write.partition, write.positions[index], reason, [write.positions[index]])
+        parts = parts_to_resend(len(write.positions), [index for index, _ in refused], refusals)
         return [_Part([write.positions[index] for index in part], refusals + 1) for part in parts]
 
-    def _fail_refused(self, write: PartitionWrite, error: FlyqError) -> list[int]:
-        """Give each record that the error names an error of its own, and return their indexes in the write."""
-        refused = sorted(refused_records(error, self._topic.name, len(write.positions)).items())
-        for index, reason in refused:
-            position = write.positions[index]
-            details = _without_positions(reason) | {"record": position}
-            if "timestamps" in reason.details:
-                details["timestamps"] = [position]
-            message = message_without_position(reason, f"record {position}")
-            self._fail(write.partition, [position], type(reason)(message, details))
-        return [index for index, _ in refused]
+    def _refused(self, write: PartitionWrite, error: FlyqError) -> list[tuple[int, FlyqError]]:
+        """Return the index in the write and the reason of each record that the error names, in order."""
+        return sorted(refused_records(error, self._topic.name, len(write.positions)).items())
+
+    def _fail_record(self, partition: int, position: int, reason: FlyqError, timestamps: list[int]) -> None:
+        """Give a refused record an error of its own. `timestamps` replaces the reason's list, if it has one."""
+        details = _without_positions(reason) | {"record": position}
+        if "timestamps" in reason.details:
+            details["timestamps"] = timestamps
+        message = message_without_position(reason, f"record {position}")
+        self._fail(partition, [position], type(reason)(message, details))
 
     def _fail(self, partition: int, positions: list[int], error: FlyqError, is_unknown: bool = False) -> None:
         self._errors.append(error)

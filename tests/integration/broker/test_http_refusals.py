@@ -27,10 +27,27 @@ def blamed(body):
 async def test_invalid_records_are_named_by_their_position_in_the_request(rig):
     await rig.create("t", 2, validators="record-size:100")
     status, body = await post(rig, [{"value": "z", "partition": 1}] + [{"value": v, "partition": 0} for v in VALUES])
-    assert status == 409 and blamed(body) == [None, None, 2, None, 4, None]
+    assert status == 409 and blamed(body) == [None, 2, 2, 2, 4, 2], "a valid record names the first invalid one"
     assert body["records"][4]["error"]["message"] == "record-size:100: record 4 has 300 bytes, 100 are allowed"
     assert "record 2 has 200 bytes" in body["records"][1]["error"]["message"]
     assert await rig.values("t") == [], "without the option, a partition fails as a whole"
+
+
+async def test_every_error_lists_the_refused_timestamps(rig):
+    await rig.create("t", 2, message_timestamp_after_max_ms="60000")
+    valid, ahead = {"value": "v", "partition": 0}, {"value": "v", "partition": 0, "timestamp": 2**42}
+    status, body = await post(rig, [valid | {"partition": 1}, ahead, valid, ahead])
+    assert status == 409 and body["error"]["details"] == {"timestamps": [1, 3]}
+    assert [row["error"]["details"]["timestamps"] for row in body["records"][1:]] == [[1, 3]] * 3
+    _, body = await post(rig, [valid] + [ahead] * 150)
+    assert len(body["error"]["details"]["timestamps"]) == 150
+    assert {len(row["error"]["details"]["timestamps"]) for row in body["records"]} == {100}
+
+
+async def test_only_the_records_without_a_key_name_a_position(rig):
+    await rig.create("t", cleanup_policy="compact")
+    status, body = await post(rig, [{"key": "k", "value": "v"}, {"value": "v"}])
+    assert status == 422 and blamed(body) == [None, 1] and body["error"]["details"] == {}
 
 
 @pytest.mark.parametrize("limit", ["1048576", "1024"], ids=["one batch", "several"])
