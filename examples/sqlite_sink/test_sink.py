@@ -41,7 +41,7 @@ def test_each_order_is_stored_and_has_a_receipt_or_is_a_dead_letter(flyq_broker,
     with closing(sqlite3.connect(path)) as database:
         assert [Order(*row) for row in database.execute("SELECT * FROM orders ORDER BY id")] == orders
     receipts = flyq_broker.read_records("receipts", value_deserializer=flyq.codecs.json(Receipt))
-    assert sorted((each.value.order_id, each.value.cents, each.key.decode()) for each in receipts) == [
-        (order.id, order.cents, order.customer) for order in orders
-    ]
-    assert sorted(letter.value for letter in flyq_broker.read_records("orders.dlq")) == invalid
+    found = [(each.value.order_id, each.value.cents, each.key.decode()) for each in receipts if each.value and each.key]
+    assert len(found) == len(receipts)
+    assert sorted(found) == [(order.id, order.cents, order.customer) for order in orders]
+    assert sorted(letter.value or b"" for letter in flyq_broker.read_records("orders.dlq")) == invalid
