@@ -243,6 +243,8 @@ class Inbox:
         self._close_task: asyncio.Task[None] | None = None
         # The compiled fast path for adding and transferring records, if the accelerator is enabled.
         self.handoff = None if writer.appender is None else _records.Handoff(self, Delivery, writer.appender)
+        if not isinstance(writer, Writer) and not hasattr(self.handoff, "appender"):
+            self.handoff = None  # an editable install's older accelerator cannot follow an abort
         writer.sender.load_check_interval = _SEND_RATE_CHECK_SECONDS
 
     @property
@@ -383,10 +385,9 @@ class Inbox:
 
     def _transfer(self, count: int, error: FlyqError | None = None) -> Delivery | None:
         """Give up to `count` records to the producer, or fail them. Stops at one that does not fit, and returns it."""
-        handoff = None if self.writer.is_closed or error is not None else self.handoff
         while count and self._entries:
-            if handoff is not None:
-                count -= handoff.take(count)
+            if self.handoff is not None and error is None and self._prepare_append(self.handoff):
+                count -= self.handoff.take(count)
                 if not count or not self._entries:
                     break
             if self.handoff is not None:
@@ -400,6 +401,16 @@ class Inbox:
             self._entries.popleft()
             count -= 1
         return None
+
+    def _prepare_append(self, handoff: _records.Handoff[Delivery]) -> bool:
+        """Return whether `handoff` may append to the writer. Otherwise `_take` gives each record its error."""
+        writer = self.writer
+        if isinstance(writer, Writer):
+            return not writer.is_closed
+        if writer.is_closed or (appender := writer.appender) is None:
+            return False
+        handoff.appender = appender
+        return writer.accepts_sends()
 
     def _take(self, entry: Delivery, error: FlyqError | None) -> bool:
         """Pass on or fail one record, unless its sender has withdrawn it. Return False if it must wait for space."""

@@ -108,11 +108,10 @@ class Producer(Generic[K, V]):
             inbox = Inbox(connection.background, inner._writer)
             connection.add_inbox(inbox)
             if self._settings.transactional_id is None:
-                writer = BlockingWriter(connection, inbox)
+                writer, self._handoff = BlockingWriter(connection, inbox), inbox.handoff
             else:
                 writer = BlockingTransactionalWriter(connection, inbox, self._transaction_serializer, inner)
             connection.close_when_dropped(self, lambda: not inbox.closed, writer.close_dropped)
-            self._handoff = inbox.handoff
             self._writer = writer
             if self._closed:  # by another thread, while this was connecting
                 writer.close(None)

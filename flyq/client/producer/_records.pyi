@@ -65,6 +65,7 @@ class Appender:
     ) -> None: ...
 
 class Handoff(Generic[_D]):
+    appender: Appender
     now_ms: int | None
     def __init__(self, inbox: object, delivery: type[_D], appender: Appender) -> None: ...
     def put(

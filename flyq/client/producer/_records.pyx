@@ -267,7 +267,7 @@ cdef Slot SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIME
 cdef Slot BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
 cdef object sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api
 cdef Slot ORIGIN, ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
-cdef object kafka_key_hash
+cdef object kafka_key_hash, enclosing_transactions
 cdef Py_ssize_t send_overhead, turn_bytes
 
 
@@ -278,8 +278,8 @@ cdef int find_slots() except -1:
     global BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
     global sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api, send_overhead
     global ORIGIN, ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
-    global kafka_key_hash, turn_bytes
-    from flyq.client.producer import attempt, producer, queues
+    global kafka_key_hash, turn_bytes, enclosing_transactions
+    from flyq.client.producer import attempt, producer, queues, transaction
     from flyq.client.producer.accumulator import Accumulator
     from flyq.client.producer.batch import Batch, Delivery
     from flyq.client.producer.queues import PartitionQueue, TopicQueues
@@ -297,6 +297,7 @@ cdef int find_slots() except -1:
     TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS = slots(Batch, "timestamp _run_starts _run_timestamps")
     current_output, complete_send, send_overhead = attempt.current_output, attempt.complete_send, attempt._OVERHEAD
     plain_send, tracing_api = producer.PLAIN_SEND, producer.TRACING_API
+    enclosing_transactions = transaction.enclosing_transactions
     BUFFER, SENT, SENT_SIZE = slots(attempt.AttemptOutput, "buffer sends size")
     UNSTARTED, UNCHECKED = slots(attempt.AttemptOutput, "unstarted unchecked")
     BATCH, INDEX = slots(Delivery, "_batch _index")
@@ -739,9 +740,32 @@ def tracked_send(proxy_type, sends_type):
     return marked_as_coroutine_function(send)
 
 
+cdef inline bint is_only_enclosing(transaction) except -1:
+    cdef tuple enclosing = get_value(enclosing_transactions)
+    return len(enclosing) == 1 and enclosing[0] is transaction
+
+
+cdef inline list expect(writer):
+    """See `TransactionalWriter._expect`."""
+    transaction = writer.latest_transaction
+    if not is_only_enclosing(transaction):
+        return writer._expect()
+    cdef list unstarted = transaction._unstarted
+    unstarted.append(None)
+    return unstarted
+
+
+cdef inline bint accepts_sends(writer) except -1:
+    """See `TransactionalWriter.accepts_sends`."""
+    transaction = writer.latest_transaction
+    if not is_only_enclosing(transaction):
+        return writer.accepts_sends()
+    return transaction._phase == "open" and transaction._error is None and not writer._closing and writer.run is None
+
+
 @cython.final
 cdef class BufferingSender:
-    """`send` of a transactional producer without serializers. `python_send` gets calls outside exactly-once runs."""
+    """`send` of a transactional producer without serializers. `python_send` gets the calls that need a span."""
 
     cdef object writer, buffer, python_send, modules, __weakref__
 
@@ -752,12 +776,17 @@ cdef class BufferingSender:
 
     def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
         require_topic(topic)
-        attempt = get_value(current_output)
-        if attempt is None or BUFFER.get(attempt) is not self.buffer or tracing_api in self.modules:
+        if tracing_api in self.modules:
             return self.python_send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+        cdef tuple record = (topic, value, key, headers, partition, timestamp)
+        cdef TransactionSend direct
+        attempt = get_value(current_output)
+        if attempt is None or BUFFER.get(attempt) is not self.buffer:
+            direct = TransactionSend.__new__(TransactionSend)
+            direct.writer, direct.record, direct.unstarted = self.writer, record, expect(self.writer)
+            return complete_send(direct)
         cdef BufferedSend pending = BufferedSend.__new__(BufferedSend)
-        pending.sender, pending.attempt = self, attempt
-        pending.record = (topic, value, key, headers, partition, timestamp)
+        pending.sender, pending.attempt, pending.record = self, attempt, record
         (<list?>UNSTARTED.get(attempt)).append(None)
         return complete_send(pending)
 
@@ -783,6 +812,34 @@ cdef class BufferedSend(PendingSend):
 
     def in_python(self):
         return self.sender.writer._buffer_one(self.attempt, self.record)
+
+
+@cython.final
+@cython.internal
+cdef class TransactionSend(PendingSend):
+    cdef object writer
+    cdef list unstarted
+    cdef tuple record
+
+    def try_at_once(self):
+        """See `TransactionalWriter._send_one`."""
+        inner = self.writer._writer
+        cdef Appender appender = inner.send_appender
+        if appender is None or not inner.owner.verified or not accepts_sends(self.writer):
+            return None
+        name, value, key, headers, partition, timestamp = self.record
+        try:
+            delivery = appender.send(name, value, key, headers, partition, timestamp)
+        except BaseException as error:
+            self.unstarted.pop()
+            self.writer.latest_transaction._send_failed(error)
+            raise
+        if delivery is not None:
+            self.unstarted.pop()
+        return delivery
+
+    def in_python(self):
+        return self.writer._send_one(self.unstarted, False, self.record)
 
 
 # -- the synchronous producer ---------------------------------------------------------------------------------
@@ -858,7 +915,7 @@ cdef class Handoff:
     cdef int fork_depth  # in a child, `put` leaves every record to the Python code, which reconnects
     cdef object inbox, entries, push, popleft
     cdef dict put_bytes  # its only key is 0, because this module needs the GIL
-    cdef Appender appender
+    cdef public Appender appender  # never None; a transactional producer has a new one after each abort
     cdef Slot taken_bytes, idle_period, woken_period, closed
     # The slots of the synchronous `Delivery`: `owner` is `_inbox`, and `tell` is its list of completion callbacks.
     cdef Slot owner, size, topic, value, key, headers, partition, timestamp, inner, error, waiters, tell, claim, origin

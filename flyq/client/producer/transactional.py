@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flyq.client.closing import Run, start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
@@ -31,6 +31,9 @@ from flyq.client.serialization import Prepare, Record, RecordSerializer
 from flyq.client.settings import ProducerSettings
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, TransactionAborted, UsageError
 
+if TYPE_CHECKING:
+    from flyq.client.producer import _records
+
 _RECORDS_PER_STEP = 5_000
 """How many records of an exactly-once run are passed to the writer before yielding to the event loop."""
 
@@ -45,7 +48,6 @@ class TransactionalWriter:
         self._loop = asyncio.get_running_loop()
         self._serializer = serializer
         self.driver = TransactionDriver(cluster, settings.transactional_id, settings.transaction_timeout_ms)
-        self.appender = None  # no fast path, because each record must be checked against the transaction
         self._closing = False
         self._close_task: asyncio.Task[None] | None = None
         self.latest_transaction: Transaction | None = None
@@ -149,6 +151,21 @@ class TransactionalWriter:
             self._aborted_at = self._loop.time()
             for source in list(self._consumers):
                 source.rewind()
+
+    @property
+    def appender(self) -> _records.Appender | None:
+        """The current writer's fast path. It may be used only while `accepts_sends`, and an abort replaces it."""
+        return self._writer.appender
+
+    def accepts_sends(self) -> bool:
+        """True only if `_open_transaction` would raise nothing, so that a fast path may skip it."""
+        transaction = self.latest_transaction
+        if transaction is None or transaction._phase != "open" or transaction._error is not None:
+            return False
+        for enclosing in enclosing_transactions.get():
+            if enclosing is not transaction and enclosing._owner is self:
+                return False
+        return not self._closing and self.run is None
 
     def _open_transaction(self) -> Transaction:
         """Return the transaction that a send joins."""
