@@ -23,11 +23,16 @@ _CONTEXTS = "tests/support/brokers/contexts.py"
 _DELAYED_WRITES = "tests/support/brokers/delayed_writes.py"
 _PLAIN_RUNNER = "tests/support/clients/plain_runner.py"
 _LOWEST_LEVEL = "tests/support/plugins/lowest_level.py"
+_COMMANDS = "tests/support/commands.py"
+_MARKED_SETTINGS = """
+MARKED_SETTINGS, _environment = {}, environment
+
+def environment(**extra):
+    return _environment(**MARKED_SETTINGS | extra)
+"""
+"""Lets `_LOWEST_LEVEL` reach the processes that a released test starts."""
 _SET_UP = {
     "consumer._runner._waiters": "consumer._runner._confirmation._waiters",
-    'if not name.startswith("FLYQ_") and name': (
-        'if (name == "FLYQ_BROKER__INITIAL_FEATURE_LEVEL" or not name.startswith("FLYQ_")) and name'
-    ),
     'monkeypatch.setattr(registry, "handler", handle)': "registry.handler = handle",
     '"ProduceRequest" else result\n\n        monkeypatch.setattr(services, "execute", delayed)': (
         '"ProduceRequest" else result\n'
@@ -75,6 +80,8 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
         shutil.copy(checkout / _CONTEXTS, tree / _CONTEXTS)
     if _PLAIN_RUNNER in files:  # the release's copy replaces runner classes that no longer exist
         shutil.copy(checkout / _PLAIN_RUNNER, tree / _PLAIN_RUNNER)
+    if _COMMANDS in files and b"MARKED_SETTINGS" not in files[_COMMANDS][0]:
+        (tree / _COMMANDS).write_text((tree / _COMMANDS).read_text() + _MARKED_SETTINGS)
 
     options = ["-c", PYTEST_CONFIG, "-p", "tests.released.plugin", "-p", "tests.released.lowest_level"]
     if not any(name.endswith("/time_limit.py") for name in files):

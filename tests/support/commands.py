@@ -32,17 +32,18 @@ Flyq = Callable[..., Result]
 Spawn = Callable[..., "subprocess.Popen[bytes]"]
 
 
-INITIAL_LEVEL_VARIABLE = "FLYQ_BROKER__INITIAL_FEATURE_LEVEL"
+MARKED_SETTINGS: dict[str, str] = {}
+"""The variables that the markers of the running test ask for."""
 _TERMINAL_SETTINGS = ("FORCE_COLOR", "COLUMNS", "LINES")
 
 
 def environment(**extra: str) -> dict[str, str]:
-    """Return the environment without FLYQ_* variables (except those that tests set for all), with `extra` added."""
-    extra = {"FLYQ_NO_EXTENSIONS": os.environ.get("FLYQ_NO_EXTENSIONS", ""), **extra}
+    """Return the environment without FLYQ_* variables (except FLYQ_NO_EXTENSIONS), with `extra` added."""
+    extra = {"FLYQ_NO_EXTENSIONS": os.environ.get("FLYQ_NO_EXTENSIONS", ""), **MARKED_SETTINGS, **extra}
     clean = {
         name: value
         for name, value in os.environ.items()
-        if (name == INITIAL_LEVEL_VARIABLE or not name.startswith("FLYQ_")) and name not in _TERMINAL_SETTINGS
+        if not name.startswith("FLYQ_") and name not in _TERMINAL_SETTINGS
     }
     return clean | {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"} | extra
 

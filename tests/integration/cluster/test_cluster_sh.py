@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import re
 import select
@@ -16,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from deploy.cluster_help import reasons
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from tests.support.commands import ROOT, environment
 from tests.support.programs.pidfd import pidfd_open
 
@@ -91,6 +93,7 @@ def test_cluster_lifecycle(script: Script) -> None:
     (bootstrap,) = re.findall(r"^bootstrap: (.+)$", out, re.MULTILINE)
     assert re.fullmatch(r"127\.0\.0\.1:\d+(,127\.0\.0\.1:\d+){2}", bootstrap)
     assert bootstrap in (script.directory / "client.toml").read_text()
+    assert json.loads(script.flyq("admin", "cluster", "describe", "--format", "json"))["feature_level"] == HIGHEST_LEVEL
     script.flyq("admin", "topics", "create", "orders", "-p", "3", "-r", "3")
     script.flyq("produce", "orders", "one", "two", "three")
     pids = [script.pid(node) for node in (1, 2, 3)]
@@ -112,6 +115,12 @@ def test_cluster_lifecycle(script: Script) -> None:
     assert "bootstrap" not in script("logs") and "== node 3" in script("logs")
     for node in (1, 2, 3):
         assert (script.directory / str(node) / "data" / "clean-shutdown").exists()
+
+
+@pytest.mark.lowest_level
+def test_a_new_cluster_takes_its_initial_level_from_the_environment(script: Script) -> None:
+    script("up", "--nodes", "1")
+    assert json.loads(script.flyq("admin", "cluster", "describe", "--format", "json"))["feature_level"] < HIGHEST_LEVEL
 
 
 def test_a_partial_cluster_is_recreated_and_concurrent_runs_create_only_one(script: Script) -> None:

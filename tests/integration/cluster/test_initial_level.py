@@ -20,6 +20,7 @@ from flyq.model.errors import ConfigError
 from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.testing import FlyqBroker
 from tests.support.clusters.in_process import SETTINGS
+from tests.support.commands import read_line, start, stop
 from tests.support.waiting import until
 
 
@@ -73,7 +74,7 @@ async def cluster(tmp_path):
 @pytest.fixture
 def decisions(monkeypatch):
     """Brokers decide only while this event is set. Their start does not wait meanwhile."""
-    allowed, decide, start = asyncio.Event(), InitialLevel._decide, InitialLevel.start
+    allowed, decide, begin = asyncio.Event(), InitialLevel._decide, InitialLevel.start
 
     async def held(self):
         await allowed.wait()
@@ -81,7 +82,7 @@ def decisions(monkeypatch):
 
     async def start_without_waiting(self):
         self._wait_until = None if allowed.is_set() else 0
-        await start(self)
+        await begin(self)
         self._wait_until = None
 
     monkeypatch.setattr(InitialLevel, "_decide", held)
@@ -144,6 +145,18 @@ def test_an_invalid_level_is_refused(value):
 def test_the_broker_for_tests(settings, level):
     with FlyqBroker(settings) as broker, flyq.sync.connect(broker.bootstrap_servers) as client:
         assert client.admin.describe_cluster().feature_level == level
+
+
+@pytest.mark.slow
+def test_the_flag_of_serve(tmp_path):
+    process = start("serve", "--port", "0", "--data-dir", str(tmp_path), "--initial-feature-level", "12")
+    try:
+        while not (line := read_line(process.stderr)).startswith(b"FlyQ is ready at"):
+            assert line
+        with flyq.sync.connect(line.split()[-1].decode()) as client:
+            assert client.admin.describe_cluster().feature_level == 12
+    finally:
+        stop(process)
 
 
 async def test_a_restarted_broker_records_backups_and_names_no_old_release(standalone, tmp_path):

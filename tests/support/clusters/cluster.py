@@ -35,12 +35,12 @@ from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.security.tls.port_tls import client_tls
 from tests.support.clusters.warm_process import SHIM, WarmProcess
-from tests.support.commands import INITIAL_LEVEL_VARIABLE, environment
+from tests.support.commands import environment
 from tests.support.waiting import until
 
 PAUSE = 0.02
 TIMEOUT = 60.0
-AT_LOWEST_LEVEL = {INITIAL_LEVEL_VARIABLE: "1"}
+AT_LOWEST_LEVEL = {"FLYQ_BROKER__INITIAL_FEATURE_LEVEL": "1"}
 """The setting with which a new cluster stands in for an upgraded one."""
 
 

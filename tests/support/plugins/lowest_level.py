@@ -17,6 +17,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     if not item.get_closest_marker("lowest_level"):
         return (yield)
     from flyq.app.broker import Broker
+    from tests.support.commands import MARKED_SETTINGS
 
     create = Broker.__init__
 
@@ -25,5 +26,5 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Broker, "__init__", create_at_lowest_level)
-        patch.setenv("FLYQ_BROKER__INITIAL_FEATURE_LEVEL", "1")
+        patch.setitem(MARKED_SETTINGS, "FLYQ_BROKER__INITIAL_FEATURE_LEVEL", "1")
         return (yield)
