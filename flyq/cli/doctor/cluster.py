@@ -184,8 +184,12 @@ def _text(group: bytes) -> str:
 
 
 def group_lag(facts: Facts) -> Iterator[Finding]:
-    """Report groups that are far behind, each with its worst partition."""
+    """Report groups that are far behind, each with its worst partition.
+
+    A wait that the record's timestamp does not show is only information, because consumers may wait for that time.
+    """
     lagging: dict[bytes, tuple[float, str]] = {}
+    dated_ahead: dict[bytes, tuple[float, str]] = {}
     committing = {listing.group for listing in facts.groups if listing.partitions}
     reported = facts.reported_lags()
     waits = {(it.group, it.topic, it.partition): it.wait_seconds for it in facts.group_partitions}
@@ -198,7 +202,12 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
         if reported[position.group].is_late_in(position.topic, seconds):
             location = f"{position.topic}-{position.partition} ({position.lag:,} records)"
             observation = f"{_text(position.group)} is {short_seconds(seconds)} behind in {location}"
-            lagging[position.group] = max(lagging.get(position.group, (0.0, "")), (seconds, observation))
+            found = lagging if is_lagging(position.seconds) else dated_ahead
+            found[position.group] = max(found.get(position.group, (0.0, "")), (seconds, observation))
+    if observations := [text for group, (_, text) in sorted(dated_ahead.items()) if group not in lagging]:
+        advice = "unless the consumers wait for their records' timestamps, check them and the producers' clocks"
+        observation = f"{abbreviate(observations)}, at a record that is dated after its arrival"
+        yield Finding(INFO, codes.CONSUMER_LAG, "groups", observation, advice)
     if lagging:
         running = {listing.group for listing in facts.groups if listing.members}
 

@@ -24,6 +24,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.telemetry.metrics import Metrics
 
+DATED_AHEAD = "at a record that is dated after its arrival"
 HOUR = 3_600_000
 LATE_SAMPLES = 17
 """They take just over five minutes from the first."""
@@ -105,7 +106,8 @@ class Site:
             group_partitions=await self.lag.reports(rows, set()),
         )
         found = [*cluster.group_lag(facts), *cluster.queues(facts), *unread_records.information(facts)]
-        assert facts.reported_lags()[b"g"].late == any(it.severity == WARNING for it in found)  # the overview agrees
+        is_late = any(it.severity == WARNING or DATED_AHEAD in it.seen for it in found)
+        assert facts.reported_lags()[b"g"].late == is_late  # the overview agrees
         return [(it.severity, it.seen) for it in found]
 
     async def severities(self):
@@ -132,7 +134,9 @@ async def test_a_future_timestamp_does_not_hide_a_stuck_group(site, kind):
         for _ in range(samples):
             site.produce()
             await site.wait()
-        assert await site.severities() == [WARNING]
+        # A healthy consumer that waits for its record's timestamp looks the same, and must not fail `doctor`.
+        [(severity, seen)] = await site.findings()
+        assert (severity, DATED_AHEAD in seen) == ((WARNING, False) if kind == "queue" else (INFO, True))
     assert site.metric("flyq_consumer_group_lag_seconds") == [0, 0]
     assert max(site.metric("flyq_queue_wait_seconds" if kind == "queue" else "flyq_consumer_group_wait_seconds")) > 300
 
