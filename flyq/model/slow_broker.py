@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from flyq.model import reasons
-from flyq.model.units import short_seconds
+from flyq.model.units import counted, short_seconds
 
 if TYPE_CHECKING:
     from flyq.model.messages.cluster import BrokerDescription, PartitionDescription
@@ -74,23 +74,19 @@ def _backlog_text(broker: BrokerDescription, partitions: Iterable[PartitionDescr
     ]
     if not behind:
         return ""
-    records = _count(sum(follower.lag_records for _, follower in behind), "record")
+    records = counted(sum(follower.lag_records for _, follower in behind), "record")
     longest = short_seconds(max(follower.caught_up_ms for _, follower in behind) / 1000)
-    text = f"It is {records} behind in {_count(len(behind), 'partition')}, and has not caught up for {longest}"
+    text = f"It is {records} behind in {counted(len(behind), 'partition')}, and has not caught up for {longest}"
     at_risk = sum(len(partition.isr) == partition.min_insync for partition, _ in behind)
     if not at_risk:
         return text
     setting = ", and broker.auto_demote = false prevents the next demotion" if broker.demoted == AUTOMATIC else ""
     return (
-        f"{text}. If another broker fails, {_count(at_risk, 'partition')} can refuse writes with acks=all until this "
+        f"{text}. If another broker fails, {counted(at_risk, 'partition')} can refuse writes with acks=all until this "
         "backlog is copied or that broker returns. Move its replicas, or reduce the writes until it has caught up. "
         f"After that, `flyq admin brokers demote {broker.broker_id} --cancel` slows producers to its speed{setting}; "
         "see docs/operations/slow-broker.md#when-it-falls-behind"
     )
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def _shared_place(broker: BrokerDescription, other: BrokerDescription) -> str:

@@ -144,6 +144,11 @@ def _parse_stored(text: str, units: dict[str, int], default_unit: str, kind: str
     return _scale(match[1], units[unit])
 
 
+def counted(number: int, noun: str) -> str:
+    """Format a number with a noun whose plural ends in `s`, as in `1 record` and `2,000 records`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
 def format_size(size: float) -> str:
     """`1536` -> `1.5 KiB`."""
     for unit in ("B", "KiB", "MiB", "GiB"):

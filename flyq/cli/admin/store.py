@@ -18,7 +18,7 @@ from flyq.cli.common.options import (
     topics_argument,
     with_admin,
 )
-from flyq.cli.common.output import JSON, Column, emit, note, to_dict
+from flyq.cli.common.output import JSON, Column, emit, note, result_count, to_dict
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.results import Results
 from flyq.model.errors import UsageError
@@ -95,7 +95,9 @@ async def verify(
     for error in errors:
         note(f"flyq: {error['topic']}-{error['partition']} was not verified: {error['error']}")
     if is_complete and form != JSON:
-        print(f"{objects} objects of {len(checks)} partitions checked: all are {'intact' if contents else 'present'}")
+        partitions = result_count(len(checks), "partitions", "partition")
+        checked = f"{result_count(objects, 'objects', 'object')} of {partitions} checked"
+        print(f"{checked}: all are {'intact' if contents else 'present'}")
     return OK if is_complete else UNHEALTHY
 
 

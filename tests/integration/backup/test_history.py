@@ -22,6 +22,7 @@ from flyq.client.backup.manifest import encode_manifest
 from flyq.records.message import StoredRecord
 from tests.support.backup.backups import COMPACTED, ORDERS, admin_command, back_up, broker, compact, contents, produce
 from tests.support.backup.object_stores import cloud_environment, http_server
+from tests.support.commands import on_terminal
 from tests.support.kafka.batches import kafka_batch, produce_batch
 
 
@@ -173,6 +174,18 @@ async def test_runs_and_dry_runs_name_what_they_remove(client, tmp_path):
         assert f"retention: --keep 2; {verb} 1 backup(s)\n  {first.backup_id}" in output
         assert "changes from --keep 3 --keep-for 7d to --keep 2" in output
     assert (await client.admin.create_backup(path)).removed == (second.backup_id,)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--keep 1", "--erase-deleted"])
+async def test_an_option_that_overrides_the_stored_retention_is_named(client, tmp_path, option):
+    await client.admin.create_backup(tmp_path / "backup")
+    command = "backup", "create", str(tmp_path / "backup"), *option.split(), "--dry-run"
+    piped = await admin_command(client, *command)
+    assert f"{option} decides what this run removes" in piped
+    assert "retention: --keep 3 --keep-for 7d; would remove 1 backup(s)" in piped
+    shown = await asyncio.to_thread(on_terminal, "admin", *command, "-b", client.address)
+    assert f"retention: {option} for this run, then --keep 3 --keep-for 7d; would remove 1" in shown.decode()
 
 
 async def test_no_backup_is_removed_during_a_restore(client, url, monkeypatch):

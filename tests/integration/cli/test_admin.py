@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.commands import Flyq
+from flyq.cli.common.output import result_count
+from tests.support.commands import Flyq, on_terminal
 
 
 def document(flyq: Flyq, *arguments: object) -> Any:
@@ -128,6 +129,25 @@ def test_partitions_and_offsets(flyq: Flyq, topic: str) -> None:
     table = flyq("admin", "partitions", "describe", topic, "--segments").out.decode()
     assert table.startswith("TOPIC")
     assert len(table.splitlines()) == 4
+
+
+@pytest.mark.slow
+def test_only_a_terminal_is_told_which_partitions_lose_nothing(flyq: Flyq, topic: str, address: str) -> None:
+    flyq("produce", topic, "x", "-p", 0)
+    cut = ("admin", "partitions", "delete-records", topic, "-p", "0,1", "-o", "end")
+    assert flyq(*cut, "--dry-run").out.count(b": records would be deleted") == 2
+    for option, verb in ("--dry-run", "would be deleted"), ("--yes", "deleted"):
+        shown = on_terminal(*cut, option, "-b", address).decode()
+        assert f"{topic}-0: records {verb}" in shown
+        assert f"{topic}-1: no records {verb}" in shown
+
+
+def test_a_count_of_one_is_singular_except_in_piped_results(flyq: Flyq, topic: str, monkeypatch) -> None:
+    reset = flyq("admin", "groups", "reset-offsets", topic, topic, "-p", 0, "--to-earliest")
+    assert "Set 1 committed offset of 1 group?" in reset.err
+    for is_terminal, expected in (False, "1 ACLs"), (True, "1 ACL"):
+        monkeypatch.setattr("sys.stdout.isatty", lambda answer=is_terminal: answer)
+        assert [result_count(count, "ACLs", "ACL") for count in (1, 2000)] == [expected, "2000 ACLs"]
 
 
 @pytest.mark.slow

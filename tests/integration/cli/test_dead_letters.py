@@ -169,6 +169,7 @@ def test_mistakes_change_nothing(flyq, topic, dlq, letters):
     flyq("produce", topic, "x")
     for arguments, message in {
         f"discard {dlq} -y": "IDs, filters or --all",
+        f"discard {dlq}": "IDs, filters or --all, and pass --yes",
         f"discard {dlq} --error= -y": "would match every letter",
         f"discard {dlq} --all": "Pass --yes",
         f"discard {dlq} 7 -y": "PARTITION:OFFSET",

@@ -45,6 +45,20 @@ async def preview_deletions(
     """
     if not deletions:
         return []
+    estimates, uncounted = await _preview(client, deletions, show_zero=show_zero)
+    return [*(estimate.topic for estimate in estimates if estimate.may_delete), *uncounted]
+
+
+async def preview_cutoffs(client: AdminClient, topic: str, before: dict[int, int]) -> dict[int, range]:
+    """Preview a deletion `before` each partition's offset. Return the offsets that each counted partition loses."""
+    estimates, _ = await _preview(client, {topic: Deletion(before=before)}, show_zero=True)
+    return estimates[0].deleted if estimates else {}
+
+
+async def _preview(
+    client: AdminClient, deletions: Mapping[str, Deletion], *, show_zero: bool
+) -> tuple[list[Estimate], list[str]]:
+    """Print the preview. Return the estimates, and the topics that have none."""
     try:
         topics = await in_time(client, _describe_topics(client, list(deletions)))
         errors = {name: error for name, topic in topics.items() if (error := error_of(topic))}
@@ -66,7 +80,7 @@ async def preview_deletions(
         note(caveat)
     if any(deletion != Deletion() for deletion in deletions.values()):  # a deleted topic always frees its space
         await preview_space(client._require_open_cluster(), _cuts(estimates))
-    return [*(estimate.topic for estimate in affected), *errors]
+    return estimates, list(errors)
 
 
 def _cuts(estimates: Sequence[Estimate]) -> dict[PartitionId, Cut]:

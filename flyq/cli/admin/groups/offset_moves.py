@@ -15,6 +15,7 @@ from flyq.cli.state.groups import group_error
 from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import ResetPartition
+from flyq.model.units import counted
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient
@@ -152,9 +153,8 @@ async def plan_from_file(
 def _blocking_error(info: GroupInfo, *, allow_missing: bool) -> FlyqError | None:
     """Return the error that prevents a reset, if any. With `allow_missing`, an unknown group is not an error."""
     if info.members:
-        return GroupHasMembers(
-            f"the group has {len(info.members)} members; stop them or use remove-members, then retry"
-        )
+        members, them = counted(len(info.members), "member"), "it" if len(info.members) == 1 else "them"
+        return GroupHasMembers(f"the group has {members}; stop {them} or use remove-members, then retry")
     error = group_error(info)
     return None if allow_missing and isinstance(error, UnknownGroup) else error
 
@@ -164,7 +164,8 @@ def _missing_partition_error(offsets: Sequence[FileOffset], topics: Topics) -> F
         if entry.topic not in topics.partitions:
             return UnknownTopic(f"there is no topic {entry.topic!r}")
         if entry.partition >= (count := topics.partitions[entry.topic]):
-            return UnknownPartition(f"{entry.topic} has {count} partitions; partition {entry.partition} does not exist")
+            size = counted(count, "partition")
+            return UnknownPartition(f"{entry.topic} has {size}; partition {entry.partition} does not exist")
     return None
 
 
@@ -183,7 +184,7 @@ async def apply_plans(
     if valid and not dry_run and not yes:
         _print_preview(valid)
         moves = sum(len(group_plan.moves) for group_plan in valid)
-        confirm(f"Set {moves} committed offsets of {len(valid)} groups?", yes=False)
+        confirm(f"Set {counted(moves, 'committed offset')} of {counted(len(valid), 'group')}?", yes=False)
     results, timeout_ms = Results(), client.settings.request_timeout_ms
     for group_plan in plans:
         error = group_plan.error
@@ -232,7 +233,8 @@ def _add_results(results: Results, group_plan: GroupPlan, error: FlyqError | Non
 def _print_counts(group_plan: GroupPlan) -> None:
     skipped, repeated = sum(move.skipped for move in group_plan.moves), sum(move.repeated for move in group_plan.moves)
     lag = sum(move.lag for move in group_plan.moves)
-    note(f"{id_text(group_plan.group)}: {skipped:,} records to skip, {repeated:,} to read again; {lag:,} left to read")
+    moves = f"{counted(skipped, 'record')} to skip, {repeated:,} to read again"
+    note(f"{id_text(group_plan.group)}: {moves}; {lag:,} left to read")
 
 
 def _print_preview(plans: Sequence[GroupPlan]) -> None:
