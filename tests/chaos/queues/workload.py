@@ -32,7 +32,7 @@ _INTERVAL_SECONDS = 0.5
 _LONG_DELAYS = 1_100
 """This many jobs are sent to one partition at a time, which makes its leader park them in a page.
 
-Until then it is four times as many, because only a full partition activates the feature level for pages.
+Until a partition has been full, it is four times as many, so that the limit is reached too.
 """
 _LONG_DELAY_SECONDS = (25, 75)
 _LONG_DELAY_INTERVAL_SECONDS = 30
