@@ -171,7 +171,8 @@ def check_batches(run, path, errors):
 )
 def test_a_misbehaving_batch_handler_fails_only_its_record(start, path):
     errors = {kind: error for kind, (_, error) in ordinary_kinds(path).items()}
-    for kind in ("long_outage", "killed", "dies_beside_fork"):  # a list changes the first; each death costs imports
+    # The first counts calls, the second's fork would go on to the list's next record, and each death costs imports.
+    for kind in ("long_outage", "fork_returns", "killed", "dies_beside_fork"):
         errors.pop(kind, None)
     run = start(path)
     check_batches(run, path, errors)
