@@ -23,7 +23,7 @@ class CommitWindow:
         self.size = min(ceil(_INITIAL_RECORDS / records_per_attempt), self._max_size)
 
     def confirmed(self, count: int, seconds: float) -> None:
-        """Learn from `count` attempts whose output took `seconds` to confirm."""
+        """Learn from `count` attempts whose output took `seconds` to confirm, including its throttle time."""
         if self.size == 1 and seconds > self._target:  # a smaller window cannot help, so the cause may be latency
             self._target = min(2 * seconds, _MAX_TARGET_SECONDS)
         fitting = ceil(count * self._target / max(seconds, self._target / _GROWTH))

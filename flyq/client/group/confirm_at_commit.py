@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from flyq.client.events import log
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.commit_window import CommitWindow
-from flyq.client.group.confirmation import Confirmation
+from flyq.client.group.confirmation import Confirmation, writable_at
 from flyq.client.group.transaction_offsets import TransactionOffsets
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.failure import describe
@@ -127,8 +127,8 @@ class ConfirmAtCommit(Confirmation):
                         self._refuse_commits(self._failed(error, sends.failed_topic))
                         return
                 del confirming[: count or 1]
-            if taken:
-                self._window.confirmed(taken, self._loop.time() - started)
+            if taken:  # the producer usually has the consumer's client, and so its throttle times
+                self._window.confirmed(taken, writable_at(self._cluster) - started)
             self._wake_waiters(waiters)
             self._run.poll_and_dispatch()
 

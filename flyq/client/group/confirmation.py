@@ -12,6 +12,8 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Protocol
 
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.throttling import throttled_until
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.session import GroupSession
 from flyq.client.handlers.attempts import Attempts
@@ -22,6 +24,7 @@ from flyq.client.handlers.settings import RunSettings
 from flyq.client.records import ConsumerRecord
 from flyq.host import accelerator
 from flyq.model.errors import ClientClosed, FlyqError
+from flyq.protocol.apis import PRODUCE
 
 if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.group import _runner
@@ -148,3 +151,13 @@ class Confirmation:
         if self._settings.producer is not None:
             return None
         return _runner.FinishedStore(tracker, tracker.in_order_from(call.record.offset))
+
+
+def connections_of(cluster: Cluster) -> list[Connection]:
+    return list(filter(None, map(cluster.ready_connection, cluster.cache.brokers)))
+
+
+def writable_at(cluster: Cluster) -> float:
+    """Return when the quota allows the next write. An acknowledgement does not wait for its throttle time."""
+    now = asyncio.get_running_loop().time()
+    return max([now, *(throttled_until(each, PRODUCE) for each in connections_of(cluster))])

@@ -11,6 +11,7 @@ from multiprocessing import get_context
 import pytest
 
 import flyq
+from flyq.cli.worker.command import worker
 from flyq.errors import DeliveryFailed, HandlerFailed, TransactionAborted, UsageError
 from flyq.model.dead_letters import REPLAY_HEADER, fingerprint
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
@@ -319,6 +320,23 @@ async def test_replays_for_other_groups_are_left_out(client, mode):
     assert (copier.calls, await stored(client, "out")) == ([[*ALL, COUNT + 1]], [*ALL, 0])
 
 
+@SLOW
+async def test_a_stop_under_a_quota_commits_all_stored_output(client):
+    async def copy(records, producer):
+        for _ in records:
+            await producer.send("dead", bytes(1_000))
+        handled.extend(records)
+
+    handled = []
+    await fill(client, range(10_000))
+    await client.admin.alter_quota("default", {"bytes_in_per_second": 300_000})
+    async with client.producer() as producer, reader(client, auto_commit_interval_ms=LONG_MS) as consumer:
+        run = asyncio.create_task(consumer.run(copy, producer=producer, confirm="commit", batch_size=200))
+        await until(lambda: len(handled) >= 1_400)
+    await run
+    assert await committed(client) == len(handled) < 10_000
+
+
 def refuse_bad(records):
     assert BAD not in [record.value for record in records] and flyq.current_attempt().is_last == (len(records) == 1)
 
@@ -352,3 +370,15 @@ async def test_invalid_options_are_refused(client, options, message):
     async with reader(client) as consumer:
         with pytest.raises(UsageError, match=message):
             await consumer.run(print, **options)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("-q jobs --drop-failed --batch-size 5", "--batch-size cannot be used with --queue"),
+        ("-t in --batch-wait 1s", "--batch-wait needs --batch-size"),
+    ],
+)
+def test_the_command_refuses_senseless_options(options, message):
+    with pytest.raises(UsageError, match=message):
+        worker.main(f"app:handle -g g {options}".split(), standalone_mode=False)
