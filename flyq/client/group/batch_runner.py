@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from operator import attrgetter
+from itertools import chain
+from operator import attrgetter, itemgetter
 from typing import Any
 
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
@@ -16,6 +17,7 @@ from flyq.client.group.runner import Runner
 from flyq.client.handler_batches import HandlerBatch, batch_of, records_of, split
 from flyq.client.handlers.failure import Failure
 from flyq.client.records import ConsumerRecord
+from flyq.model.dead_letters import REPLAY_HEADER
 
 
 class BatchRunner(Runner):
@@ -35,7 +37,7 @@ class BatchRunner(Runner):
     # -- joining ---------------------------------------------------------------------------------------------
 
     def _schedule(self, owned: AssignedPartition, tracker: CommitTracker, records: list[ConsumerRecord]) -> None:
-        if any(map(attrgetter("headers"), records)):
+        if _has_replay_header(records):
             records = self._without_replays(tracker, records)
         if (item := self._open.get(owned)) is not None and item.tracker is not tracker:
             self._close(item)  # it is stale, so the scheduler drops it
@@ -123,3 +125,8 @@ class BatchRunner(Runner):
         if not item.is_stale:
             item.owned.highest_started = batch.offset - 1  # a stop or a revocation need not wait for the parts
         return SPLIT
+
+
+def _has_replay_header(records: list[ConsumerRecord]) -> bool:
+    """Makes no Python call for each record, which would cost more than the rest of a batch's work."""
+    return REPLAY_HEADER in map(itemgetter(0), chain.from_iterable(map(attrgetter("headers"), records)))
