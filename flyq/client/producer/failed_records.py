@@ -4,8 +4,8 @@ A flush raises the failures of its own origin, even if another flush has raised 
 threads or tasks, so it raises those that no flush had raised when it began. Only concurrent handlers are known to be
 independent.
 
-A record that was sent outside any handler may still be a handler's, as in a shared thread pool. Every handler that was
-running when it failed therefore gets that failure, unless the sender's own flush has raised it.
+A sender that is not part of a running handler, such as a shared pool's thread, may send for any handler. The next flush
+of every handler that was running when such a record failed therefore raises, whoever else has got the failure.
 
 The event loop adds failures while any thread takes them. There is no lock, because a signal handler may flush.
 """
@@ -133,49 +133,27 @@ class _SenderHistory(_History):
         return end if self._shared.raised.records >= self._end_in_shared else self.raised
 
 
-class _Unowned(NamedTuple):
-    """Failures outside any handler, and the number of records up to their end in the shared and `sender` histories."""
-
-    failures: Failures
-    failed_at: float
-    end_in_shared: int
-    sender: _SenderHistory | None = None
-    end_in_sender: int = 0
-
-    @property
-    def is_raised_to_sender(self) -> bool:
-        return self.sender is not None and self.sender.raised_in_scope.records >= self.end_in_sender
-
-
 class _UnownedFailures:
-    """The latest failures outside any handler, for the handlers that were running then."""
+    """The latest failures outside any running handler, each with its time, for the handlers that were running then."""
 
     def __init__(self) -> None:
-        self._latest: deque[_Unowned] = deque()
-        self._overflow: tuple[_Unowned, ...] = ()
-        """Stands for the failures that no longer fit, so that a long call still raises."""
-        self._counted: WeakKeyDictionary[HandlerScope, int] = WeakKeyDictionary()
-        """For each handler, the end of the shared history at its previous flush."""
+        self._latest: deque[tuple[float, Failures]] = deque(maxlen=_MAX_UNOWNED_FAILURES)
+        """A call that outlasts all of these still raises, but with too low a count."""
+        self._taken: WeakKeyDictionary[HandlerScope, int] = WeakKeyDictionary()
+        """For each handler, the `sequence` of the last failure that it has got."""
 
-    def add(self, unowned: _Unowned) -> None:
-        self._latest.append(unowned)
-        if len(self._latest) > _MAX_UNOWNED_FAILURES:
-            if not (oldest := self._latest[0]).is_raised_to_sender:
-                self._overflow = (oldest._replace(sender=None),)
-            self._latest.popleft()
+    def add(self, now: float, failures: Failures) -> None:
+        self._latest.append((now, failures))
 
-    def take(self, handler: HandlerScope, raised: _Position, end: _Position) -> list[Failures]:
-        """Return those that only others have got. The flush itself takes the shared history from `raised` to `end`."""
-        if not self._latest or self._latest[-1].failed_at < (started := handler.started):
+    def take(self, handler: HandlerScope) -> list[Failures]:
+        """Return those since the handler's call began, or since its previous flush."""
+        if not self._latest or self._latest[-1][0] < (started := handler.started):
             return []
-        counted, self._counted[handler] = self._counted.get(handler, 0), end.records
-        return [
-            each.failures
-            for each in (*self._latest.copy(), *self._overflow)
-            if each.failed_at >= started
-            and counted < each.end_in_shared <= raised.records
-            and not each.is_raised_to_sender
-        ]
+        taken = self._taken.get(handler, -1)
+        failures = [each for failed_at, each in self._latest.copy() if failed_at >= started and each.sequence > taken]
+        if failures:
+            self._taken[handler] = failures[-1].sequence
+        return failures
 
 
 class FailedRecords:
@@ -196,16 +174,14 @@ class FailedRecords:
         failures, history = Failures(records, next(_sequence), copy_without_traceback(error)), self._histories[None]
         origin = origin and (origin.caller or origin)
         if origin is not None and origin.handler is None:
-            sender = self._senders.setdefault(origin, _SenderHistory(origin, history))
-            sender.add(failures)
-            if self._raise_errors:
-                end_in_shared = history.end.records + records
-                self._unowned.add(_Unowned(failures, boot_time(), end_in_shared, sender, sender.end.records))
+            self._senders.setdefault(origin, _SenderHistory(origin, history)).add(failures)
         elif origin is not None:
             history = self._histories.setdefault(ref(origin), _History(origin))
             for starts in self._flushes.copy().values():
                 starts.setdefault(history, history.raised)
         history.add(failures)
+        if self._raise_errors and (history.handler is None or history.handler() is None):
+            self._unowned.add(boot_time(), failures)
         if len(self._histories) > self._merge_at and not self._flushes:
             self._merge_ended()
 
@@ -236,11 +212,9 @@ class FailedRecords:
                 starts.setdefault(history, position)
             raised = self._own_raised(caller)
             yield
-            failures = self._take_own(raised, caller)
-            if caller.handler is not None:
-                shared = self._histories[None]
-                failures += self._unowned.take(caller.handler, starts[shared], shared.end)
-            failures += self._take(self._raised_positions() | starts.copy(), caller)
+            unowned = [] if caller.handler is None else self._unowned.take(caller.handler)
+            failures = self._take_own(raised, caller) + self._take(self._raised_positions() | starts.copy(), caller)
+            failures = failures or unowned  # their sum could count a record twice
         finally:
             self._flushes.pop(token, None)
         if failures and (caller.is_owner or caller.handler is not None):

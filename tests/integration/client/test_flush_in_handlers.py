@@ -4,7 +4,6 @@ import asyncio
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from contextvars import Context, copy_context
 from types import SimpleNamespace
 
@@ -13,7 +12,7 @@ import pytest
 import flyq
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.call_origins import with_origin
-from flyq.client.producer.failed_records import FailedRecords
+from flyq.client.producer.failed_records import _MAX_UNOWNED_FAILURES, FailedRecords
 from flyq.client.producer.origins import current_origin, current_owner
 from flyq.errors import DeliveryFailed, UnknownTopic
 from tests.support.timeouts import HANG_SECONDS
@@ -107,7 +106,7 @@ def send_with_context(pool, producer):
     pool.submit(copy_context().run, producer.send, "missing", b"v").result()
 
 
-def send_and_flush_in_pool(pool, producer):
+def send_before_another_jobs_flush(pool, producer):
     send_in_pool(pool, producer)
     assert pool.submit(failed_count, producer).result() == 1
 
@@ -119,7 +118,7 @@ def send_and_flush_in_pool(pool, producer):
         (send_in_pool, {"out": [1, 0], "missing": [1, 0]}),
         (send_in_ended_thread, {"out": [1, 0], "missing": [1, 0]}),
         (send_with_context, {"out": [0, 0], "missing": [1, 0]}),
-        (send_and_flush_in_pool, {"out": [0, 0], "missing": [0, 0]}),
+        (send_before_another_jobs_flush, {"out": [1, 0], "missing": [1, 0]}),
     ],
 )
 def test_a_failure_without_an_owner_is_raised_once_to_each_running_handler(address, runner, send, expected):
@@ -158,24 +157,58 @@ def test_a_failure_without_an_owner_is_not_raised_to_a_later_call(address, runne
     assert counts == [1, 0]
 
 
-async def test_a_long_call_gets_a_failure_that_many_others_have_followed(monkeypatch):
-    def fail(*, flushes):
-        failed.add(1, UnknownTopic("missing"), current_origin())
-        if flushes:
-            with suppress(DeliveryFailed), failed.raising(current_owner()):
-                pass
-
-    async def make(call, series):
-        Context().run(fail, flushes=False)
-        for _ in range(5):
-            Context().run(fail, flushes=True)
-        with pytest.raises(DeliveryFailed, match="1 record"), failed.raising(current_owner()):
-            pass
-
+@pytest.fixture
+def failed(monkeypatch):
     monkeypatch.setattr("flyq.client.producer.origins.Origin.is_needed", False)
-    monkeypatch.setattr("flyq.client.producer.failed_records._MAX_UNOWNED_FAILURES", 2)
-    failed = FailedRecords(raise_errors=True)
-    await with_origin(make)(Call(SimpleNamespace(topic="in", partition=0, offset=0), 1, 1, started=0.0))
+    return FailedRecords(raise_errors=True)
+
+
+def fail(failed):
+    failed.add(1, UnknownTopic("missing"), current_origin())
+
+
+def flush(failed):
+    try:
+        with failed.raising(current_owner()):
+            pass
+    except DeliveryFailed as error:
+        return error.details["records"]
+    return 0
+
+
+async def in_handler(function):
+    async def make(call, series):
+        return function()
+
+    return await with_origin(make)(Call(SimpleNamespace(topic="in", partition=0, offset=0), 1, 1, started=0.0))
+
+
+async def test_jobs_that_flush_in_a_pool_get_only_their_own_failures(failed):
+    def handle():
+        refused, stored = Context(), Context()
+        refused.run(fail, failed)
+        return [job.run(flush, failed) for job in (refused, stored, refused)]
+
+    assert await in_handler(handle) == [1, 0, 0]
+
+
+async def test_a_task_that_outlives_its_handler_may_send_for_any_other(failed):
+    def handle():
+        sender.run(fail, failed)
+        return Context().run(flush, failed), flush(failed), flush(failed)
+
+    sender = await in_handler(copy_context)
+    assert await in_handler(handle) == (1, 1, 0)
+
+
+async def test_a_long_call_raises_after_more_failures_than_are_kept(failed):
+    def handle():
+        for _ in range(_MAX_UNOWNED_FAILURES + 1):
+            Context().run(fail, failed)
+        Context().run(flush, failed)
+        return flush(failed), flush(failed)
+
+    assert await in_handler(handle) == (_MAX_UNOWNED_FAILURES, 0)
 
 
 async def test_undelivered_output_does_not_keep_its_input_in_memory(monkeypatch):
