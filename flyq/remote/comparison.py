@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
 
+from flyq.host.filesystem import Buffer
 from flyq.host.object_store import ObjectStore, StoreUnavailable
 from flyq.host.pacing import Paced
 from flyq.model.errors import NotAvailable
@@ -19,6 +21,8 @@ from flyq.remote.checked_store import CheckedStore
 from flyq.remote.findings import FaultList, Findings
 from flyq.remote.planner import Eviction
 from flyq.remote.reader import checked_index
+
+T = TypeVar("T")
 
 REQUESTS_PER_SECOND = 50
 """Bounds a broker's listings and checks for single objects."""
@@ -43,6 +47,9 @@ class Comparison:
         self._next_request_at = 0.0
         self._reads = asyncio.Semaphore(_OBJECTS_READ_AT_ONCE)
         self._index_reads = asyncio.Semaphore(_INDEXES_READ_AT_ONCE)
+        # Evictions take turns, because a task for each due object of thousands of partitions would stall the loop.
+        self._turns = asyncio.Semaphore(_OBJECTS_READ_AT_ONCE)
+        self._index_turns = asyncio.Semaphore(_INDEXES_READ_AT_ONCE)
 
     async def compare_listing(self, state: State, findings: Findings) -> RemoteLog:
         """Return the remote log that was compared."""
@@ -80,11 +87,10 @@ class Comparison:
         async with self._reads if whole else self._index_reads:
             store = await self._store.check()
             try:
-                await _read(store, object_name(findings.prefix, row), row, whole)
+                await _read(store, findings, row, whole)
             except UnknownVersion as error:
                 raise NotAvailable(f"the object with offset {row.base} cannot be verified: {error}") from None
             except (DamagedObject, FileNotFoundError):
-                findings.suspected.add(row)
                 await self._confirm()
                 is_reported = any(
                     fault.kind == MISSING and fault.from_offset <= row.base < fault.to_offset
@@ -110,13 +116,20 @@ class Comparison:
 
         async def read_whole(row: RemoteObject) -> None:
             await self.verify_contents(state, findings, row)
-            intact.add(row)
+            if row not in findings.suspected:
+                intact.add(row)
+
+        def undeleted(rows: Iterable[RemoteObject]) -> list[RemoteObject]:
+            start = state()[0].start
+            return sorted(row for row in rows if row.end > start)
 
         intact.intersection_update(eviction.rows)
         if not (eviction.is_urgent and self._store.is_out):
-            doubted = findings.suspected.intersection(eviction.rows).union(set(eviction.inherited) - intact)
-            await _all(map(read_whole, sorted(doubted)))
-            await _all(self.verify_contents(state, findings, row, whole=False) for row in eviction.rows)
+            if doubted := findings.suspected.intersection(eviction.rows).union(set(eviction.inherited) - intact):
+                async with self._turns:
+                    await _all(map(read_whole, undeleted(doubted)))
+            async with self._index_turns:
+                await _all(self.verify_contents(state, findings, row, whole=False) for row in undeleted(eviction.rows))
         return findings.suspected.isdisjoint(eviction.rows)
 
     async def _unreadable(self, prefix: str, rows: list[RemoteObject]) -> list[RemoteObject]:
@@ -148,11 +161,20 @@ def _beyond_end(rows: list[RemoteObject], log: RemoteLog, log_end: int, findings
     return sorted(row for row in rows if row.end > max(log.end, log_end) or row.token in findings.beyond_end)
 
 
-async def _read(store: ObjectStore, name: str, row: RemoteObject, whole: bool) -> None:
-    async def read_block(entry: BlockEntry) -> None:
-        check_block(await store.get(name, entry.position, entry.size), entry)
+async def _read(store: ObjectStore, findings: Findings, row: RemoteObject, whole: bool) -> None:
+    """Note a sign of loss at once, because the caller may be cancelled while other blocks are outstanding."""
 
-    index = checked_index(await store.get(name, row.size, row.index_size), row)
+    async def read_part(position: int, size: int, check: Callable[[Buffer], T]) -> T:
+        try:
+            return check(await store.get(object_name(findings.prefix, row), position, size))
+        except (DamagedObject, FileNotFoundError):
+            findings.suspected.add(row)
+            raise
+
+    async def read_block(entry: BlockEntry) -> None:
+        await read_part(entry.position, entry.size, lambda data: check_block(data, entry))
+
+    index = await read_part(row.size, row.index_size, lambda data: checked_index(data, row))
     if whole:
         await _all(map(read_block, index))
 

@@ -312,7 +312,7 @@ class Tiering:
     async def _evict_all(self, led: _Led) -> None:
         while (due := self._next_eviction(led)) is not None:
             try:
-                if not await self._verifier.confirm(led.partition.id, due, led.intact):
+                if not await self._confirm(led, due):
                     await asyncio.sleep(ROUND_SECONDS)
                     continue
             except (StoreUnavailable, FlyqError) as error:
@@ -325,6 +325,21 @@ class Tiering:
             self._driver.execute_outputs()
             await self._driver.runner.idle(led.partition.id)
             self._unlink_if_low(led)
+
+    async def _confirm(self, led: _Led, due: Eviction) -> bool:
+        """Return false once the leader has changed or the store is out.
+
+        The remaining reads would delay other partitions, and in an outage each would wait for its deadline.
+        """
+        confirmation = asyncio.create_task(self._verifier.confirm(led.partition.id, due, led.intact))
+        try:
+            while not (await asyncio.wait((confirmation,), timeout=_CONFIRM_AGAIN_SECONDS))[0]:
+                if not led.leader.is_current or self._store.is_out:
+                    return False
+            return confirmation.result()
+        finally:
+            confirmation.cancel()
+            await asyncio.gather(confirmation, return_exceptions=True)
 
     def _unlink_if_low(self, led: _Led) -> None:
         if self._is_disk_low(led.partition) and led.partition.log.has_deleted_segments:

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from msgspec.structs import replace
 
 from flyq.host.object_store import ObjectStore, StoreUnavailable
 from flyq.model.errors import NotAvailable
@@ -16,6 +17,7 @@ from flyq.remote.planner import Eviction
 from flyq.replica.maintenance import tiering
 from flyq.replica.maintenance.remote_verification import Verifier
 from tests.support.storage.remote_objects import MemoryBackend, encoded, stored_batch
+from tests.support.waiting import until
 
 DAMAGE = {
     "missing": lambda data: None,
@@ -193,3 +195,61 @@ async def test_only_a_confirmed_eviction_is_applied_and_repeated_failures_are_re
     await made._evict_all(led)
     assert [call.args[0] for call in led.leader.evict.call_args_list] == attempts[-1:]
     assert reported == [{}, {}, {}, {led.partition.id: "refused"}] and not made.eviction_problems()
+
+
+@pytest.mark.parametrize("change", ["outage", "leader"])
+async def test_a_confirmation_that_hangs_is_given_up_once_it_is_of_no_use(monkeypatch, change):
+    monkeypatch.setattr(tiering, "_CONFIRM_AGAIN_SECONDS", 0)
+    due, ended = Eviction("p", 2, ["row"], ["row"], True), []
+    made, led = driver(*[due] * (2 if change == "outage" else 1))
+
+    async def confirm(*_):
+        if made._store.is_out:
+            return True
+        made._store.is_out, led.leader.is_current = change == "outage", change != "leader"
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.append(change)
+
+    made._verifier.confirm = confirm
+    await asyncio.wait_for(made._evict_all(led), 5)
+    assert ended == [change] and led.leader.evict.call_count == (change == "outage")
+
+
+async def test_a_confirmation_that_is_given_up_keeps_the_damage_that_it_has_seen(world):
+    world.damage("block")
+    get = world.backend.get
+
+    async def hold_other_blocks(name, position, length):
+        if 0 < position < world.rows[0].size:
+            await asyncio.Event().wait()
+        return await get(name, position, length)
+
+    world.backend.get = hold_other_blocks
+    confirmation = asyncio.create_task(world.confirm(inherited=True))
+    await until(lambda: world.blocks_read() == 3)
+    confirmation.cancel()
+    await world.check(ConnectionRefusedError())
+    assert not await world.confirm(urgent=True)
+
+
+async def test_a_damaged_object_is_read_whole_again_if_the_findings_are_gone(world):
+    world.damage("block")
+    assert not await world.confirm(inherited=True)
+    world.verifier._logs.clear()
+    assert not await world.confirm(inherited=True)
+
+
+@pytest.mark.parametrize("inherited", [False, True])
+async def test_waiting_confirmations_start_no_tasks_and_skip_deleted_objects(world, inherited):
+    await world.store.check()
+    world.backend.running.clear()
+    eviction, before = Eviction("p", 6, world.rows, world.rows * inherited, False), len(asyncio.all_tasks())
+    waiting = asyncio.gather(*(world.verifier.confirm(number, eviction, set()) for number in range(200)))
+    await until(lambda: len(world.backend.gets) > 1)
+    assert len(asyncio.all_tasks()) - before < 300
+    world.log = replace(world.log, start=4)
+    world.backend.running.set()
+    assert all(await waiting)
+    assert sum(name == object_name("p", world.rows[0]) for name, _ in world.backend.gets) < 50
