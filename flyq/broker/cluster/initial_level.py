@@ -34,15 +34,15 @@ _WAIT_SECONDS = 5.0
 
 
 def agreed_level(image: MetadataImage, offers: Mapping[int, int | None]) -> int:
-    """Return the initial level, given each registered broker's offer, or None for a release that makes no offers.
+    """Return the initial level, given each founder's offer, or None for a release that makes no offers.
 
-    Such a broker counts with the level that it supports only in its first run, since an earlier run may have been of
-    an even older release.
+    Such a founder counts with the level that it supports only in its first run, since an earlier run may have been of
+    an even older release. A broker that was added meanwhile counts with the level that it supports.
     """
-    return min(
-        (broker.level if broker.incarnation == 1 else 1) if (offer := offers[broker_id]) is None else offer
-        for broker_id, broker in image.brokers.items()
-    )
+    levels = [broker.level for broker in image.brokers.values()]
+    levels += (offer for offer in offers.values() if offer is not None)
+    is_unknown = any(offer is None and image.brokers[founder].incarnation != 1 for founder, offer in offers.items())
+    return 1 if is_unknown else min(levels)
 
 
 class InitialLevel:
@@ -71,6 +71,7 @@ class InitialLevel:
 
     async def start(self) -> None:
         """Call this after registering. If all founders have registered, it waits for the decision."""
+        self._offer = self._logs.incarnation_tracker.offered_level  # the registration may have withdrawn it
         if self._offer > 1:
             self._control_plane.add_listener(lambda *_: self._changed.set())
             self._task = start_loop("flyq-initial-level", self._run)
@@ -129,10 +130,9 @@ class InitialLevel:
 
     async def _decide(self) -> None:
         """Raise the level to the lowest offer. Raises `FlyqError` if that must be tried again."""
-        offers: dict[int, int | None] = {}
-        while missing := self._image.brokers.keys() - offers.keys():
-            broker_id = min(missing)
-            offers[broker_id] = await self._ask(broker_id)
+        offers = {founder: await self._ask(founder) for founder in sorted(self._founders)}
+        if not self._has_all_founders():  # one was removed meanwhile
+            return
         consensus, level = self._control_plane.consensus, agreed_level(self._image, offers)
         if command := level_command(self._image, level):
             outcome = (await consensus.propose(encode_command(command))).result

@@ -16,8 +16,9 @@ from flyq.broker.cluster.initial_level import InitialLevel
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import reserved_ports
 from flyq.host.temporary import UnflushedFileSystem
-from flyq.model.errors import ConfigError
+from flyq.model.errors import ConfigError, UnsupportedVersion
 from flyq.model.feature_levels import HIGHEST_LEVEL
+from flyq.replica.peers.calls import Method
 from flyq.testing import FlyqBroker
 from tests.support.clusters.in_process import SETTINGS
 from tests.support.commands import read_line, start, stop
@@ -218,3 +219,42 @@ async def test_a_new_cluster_spreads_its_coordinators(cluster):
         await cluster.start(3)
         await until(lambda: not cluster.running[1].core.image.fenced)
         assert await client.admin.spread_coordinators() > 0
+
+
+@pytest.mark.slow
+async def test_a_broker_that_joins_before_the_last_founder_does_not_keep_the_level_low(cluster, tmp_path):
+    """The chart starts all pods at once, also those that are not voters."""
+    await cluster.start(1, 2)
+    async with flyq.connect(cluster.running[1].address) as client:
+        await client.admin.add_broker(4)
+    with reserved_ports(3) as (port, peer_port, raft_port):
+        settings = {
+            "broker.id": 4,
+            "broker.data_dir": str(tmp_path / "4"),
+            "cluster.observer": f"4@127.0.0.1:{peer_port}:{raft_port}",
+            "listen.port": port,
+            "peer.port": peer_port,
+            "peer.raft_port": raft_port,
+        }
+        config, _ = load_config(str(tmp_path / "1/flyq.toml"), SETTINGS, settings)
+        cluster.running[4] = Broker(config, fs=UnflushedFileSystem())
+        await cluster.running[4].start()
+    await cluster.start(3)
+    assert await cluster.level(3) == HIGHEST_LEVEL
+
+
+@pytest.mark.slow
+async def test_a_replaced_disk_makes_no_offer_to_founders_of_an_older_release(cluster, tmp_path):
+    shutil.copytree(data := tmp_path / "3/data", tmp_path / "unused")
+    await cluster.start(1, 2, 3, level=1)
+    await cluster.crash(3)
+    shutil.rmtree(data)
+    (tmp_path / "unused").rename(data)
+
+    async def unknown_call(*_):
+        raise UnsupportedVersion("an older release")
+
+    for broker in cluster.running.values():
+        broker.core._control_plane.serve(Method.OFFER_LEVEL, unknown_call)
+    await cluster.start(3)
+    assert await cluster.level(3) == 1
