@@ -286,6 +286,16 @@ async def test_a_fetch_waits_briefly_for_a_partition_that_its_slow_reader_has_mi
         assert (await rig.fetch((rig.cold, 0), (rig.warm, 0), wait_ms=LONG_MS, **options))[1] == [b"warm"]
 
 
+async def test_a_fetch_that_has_remote_records_waits_for_no_others(rig, monkeypatch):
+    """A partition that full responses have left out for a while looks like one that a slow reader has missed."""
+    await evict(rig.broker, "warm", ())
+    assert (await rig.fetch((rig.warm, 0), wait_ms=LONG_MS))[1] == [b"warm"]
+    monkeypatch.setattr(cache.Download, "is_awaited", property(lambda download: download.pending))
+    rig.stall(monkeypatch)
+    async with asyncio.timeout(10):
+        assert (await rig.fetch((rig.cold, 0), (rig.warm, 0), wait_ms=LONG_MS))[1] == [b"warm"]
+
+
 @pytest.mark.parametrize("wait_ms", [0, 20])
 async def test_a_fetch_with_records_waits_for_a_download_no_longer_than_its_client_allows(rig, monkeypatch, wait_ms):
     monkeypatch.setattr(cache, "HOLD_SECONDS", 0)

@@ -235,6 +235,13 @@ class SlotSet:
         """Return whether a slot lacks a download that the response should wait for (U10)."""
         return any(slot.download is not None and slot.download.is_awaited for slot in self.changed)
 
+    def has_remote_records(self) -> bool:
+        """Return whether a slot has read records that are no longer on the disk."""
+        return any(
+            slot.size > 0 and slot.partition is not None and slot.wanted.offset < slot.partition.local_start_offset
+            for slot in self.changed
+        )
+
     def drop_data(self) -> None:
         """See `Slot.drop_data`."""
         for slot in self.changed:

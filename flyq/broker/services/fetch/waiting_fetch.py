@@ -131,6 +131,8 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
     def _after_pass(self, read: ReadPass, share_as: Key | None) -> int:
         """Respond or sleep. Return the number of bytes that were read again."""
         may_wait = self._slots.has_downloads and not self._expired
+        # Remote records take the cache's room that the download may need, and could be dropped during the wait.
+        may_wait = may_wait and (self._counted > 0 or not self._slots.has_remote_records())
         if may_wait and read.total and self._limits.min_bytes and self._slots.awaits_download():
             self._counted = read.total
             self._slots.drop_data()
