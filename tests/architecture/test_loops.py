@@ -34,6 +34,7 @@ SUPERVISED = {
     "outbox/api.py: relay.run",
     "outbox/relay.py: _repeat",
     "replica/maintenance/housekeeping.py: _drain",
+    "replica/maintenance/tiering.py: _verifier.confirm",
 }
 """Loops that belong to one call or command, which awaits the result or reports the error."""
 

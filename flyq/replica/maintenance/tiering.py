@@ -11,7 +11,7 @@ import logging
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from contextlib import AsyncExitStack
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from flyq.host.object_store import StoreUnavailable
 from flyq.host.pacing import Paced
@@ -43,6 +43,8 @@ from flyq.replica.maintenance.tiered_leader import TieredLeader
 from flyq.replica.partition import Partition
 
 _log = logging.getLogger("flyq.remote")
+
+T = TypeVar("T")
 
 ROUND_SECONDS = 0.25
 _BUSY_VISIT_SECONDS = 1.0
@@ -116,7 +118,7 @@ class Tiering:
         self._verifier = verifier
         self._topics: Mapping[int, TopicState] | None = None
         self._led: dict[PartitionId, _Led] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         self._uploads, self._commands = asyncio.Semaphore(_UPLOADS_AT_ONCE), asyncio.Semaphore(_COMMANDS_AT_ONCE)
         self.led: list[PartitionId] = []
         """The tiered partitions that the metadata assigns to this broker as their leader."""
@@ -268,7 +270,7 @@ class Tiering:
         task.add_done_callback(done)
         return task
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         # Not `create_task`: an eager task factory would run the work before the caller has stored the task.
         task = asyncio.Task(work, loop=asyncio.get_running_loop(), name="flyq-tiering")
         self._tasks.add(task)
@@ -331,7 +333,7 @@ class Tiering:
 
         The remaining reads would delay other partitions, and in an outage each would wait for its deadline.
         """
-        confirmation = asyncio.create_task(self._verifier.confirm(led.partition.id, due, led.intact))
+        confirmation = self._spawn(self._verifier.confirm(led.partition.id, due, led.intact))
         try:
             while not (await asyncio.wait((confirmation,), timeout=_CONFIRM_AGAIN_SECONDS))[0]:
                 if not led.leader.is_current or self._store.is_out:
