@@ -22,9 +22,12 @@ class CommitWindow:
         self._target = _TARGET_SECONDS
         self.size = min(ceil(_INITIAL_RECORDS / records_per_attempt), self._max_size)
 
-    def confirmed(self, count: int, seconds: float) -> None:
-        """Learn from `count` attempts whose output took `seconds` to confirm, including its throttle time."""
-        if self.size == 1 and seconds > self._target:  # a smaller window cannot help, so the cause may be latency
+    def confirmed(self, count: int, seconds: float, throttle_seconds: float = 0.0) -> None:
+        """Learn from `count` attempts whose output took `seconds` to confirm, and delays the next write."""
+        seconds += throttle_seconds
+        if throttle_seconds > 0:
+            self._target = _TARGET_SECONDS
+        elif self.size == 1 and seconds > self._target:  # a smaller window cannot help, so the cause may be latency
             self._target = min(2 * seconds, _MAX_TARGET_SECONDS)
         fitting = ceil(count * self._target / max(seconds, self._target / _GROWTH))
         self.size = min(self.size, fitting) if seconds > self._target else max(self.size, min(fitting, self._max_size))

@@ -128,7 +128,8 @@ class ConfirmAtCommit(Confirmation):
                         return
                 del confirming[: count or 1]
             if taken:  # the producer usually has the consumer's client, and so its throttle times
-                self._window.confirmed(taken, writable_at(self._cluster) - started)
+                throttle_seconds = max(0.0, writable_at(self._cluster) - (now := self._loop.time()))
+                self._window.confirmed(taken, now - started, throttle_seconds)
             self._wake_waiters(waiters)
             self._run.poll_and_dispatch()
 

@@ -328,11 +328,13 @@ async def test_a_stop_under_a_quota_commits_all_stored_output(client):
         handled.extend(records)
 
     handled = []
-    await fill(client, range(10_000))
+    await client.admin.create_topics({"wide": {"num_partitions": 4}})
+    await fill(client, range(10_000), "wide")
     await client.admin.alter_quota("default", {"bytes_in_per_second": 300_000})
-    async with client.producer() as producer, reader(client, auto_commit_interval_ms=LONG_MS) as consumer:
-        run = asyncio.create_task(consumer.run(copy, producer=producer, confirm="commit", batch_size=200))
-        await until(lambda: len(handled) >= 1_400)
+    async with client.producer() as producer, reader(client, "wide", auto_commit_interval_ms=LONG_MS) as consumer:
+        options = {"confirm": "commit", "batch_size": 200, "shutdown_timeout_ms": 10_000}
+        run = asyncio.create_task(consumer.run(copy, producer=producer, **options))
+        await until(lambda: len(handled) >= 2_400)
     await run
     assert await committed(client) == len(handled) < 10_000
 

@@ -27,6 +27,13 @@ def test_a_burst_within_the_quota_does_not_open_the_window():
     assert window.size == 60
 
 
+def test_throttle_time_counts_and_is_not_taken_for_latency():
+    window = CommitWindow(20_000, 200)
+    for _ in range(10):
+        window.confirmed(1, 0.0, throttle_seconds=1.2)
+        assert window.size == 1
+
+
 def test_a_light_load_does_not_close_the_window():
     window = CommitWindow(20_000, 1)
     settle(window, 10**6, 0.005)
