@@ -158,7 +158,9 @@ class HealingRun:
                 is_excused = self._scenario.fault == "narrow" or not self._image.demoted
                 assert is_excused, f"L18: broker {node.id} waits for a demoted broker that keeps up"
                 self._impair(None)
-                assert self._write(2 * STAY_SECONDS, may_stop), f"B16: broker {node.id} never stops"
+                # The simulated link still delivers what it has queued at its former rate.
+                queued = max(world.network.backlog(other, self._victim, PEER, world.now) for other in world.nodes)
+                assert self._write(queued + 2 * STAY_SECONDS, may_stop), f"B16: broker {node.id} never stops"
             led = [PartitionAtEpoch(*key, it.state.leader_epoch) for key, it in node.engine.replicas.items()]
             world.propose(node.id, Resign(node.id, led))
             self._write(0.3)
