@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from math import ceil
 
-_INITIAL_RECORDS = 32
+_INITIAL_SIZE = 32
 _TARGET_SECONDS = 1.0
 _MAX_TARGET_SECONDS = 3.0
 _GROWTH = 3
@@ -15,12 +15,12 @@ _GROWTH = 3
 
 
 class CommitWindow:
-    """`size` is the number of attempts whose output takes about a second to store, within `max_records` records."""
+    """`size` is the number of attempts whose output takes about a second to store, up to `max_size`."""
 
-    def __init__(self, max_records: int, records_per_attempt: int) -> None:
-        self._max_size = ceil(max_records / records_per_attempt)
+    def __init__(self, max_size: int) -> None:
+        self._max_size = max_size
         self._target = _TARGET_SECONDS
-        self.size = min(ceil(_INITIAL_RECORDS / records_per_attempt), self._max_size)
+        self.size = min(_INITIAL_SIZE, max_size)
 
     def confirmed(self, count: int, seconds: float, throttle_seconds: float = 0.0) -> None:
         """Learn from `count` attempts whose output took `seconds` to confirm, and delays the next write."""

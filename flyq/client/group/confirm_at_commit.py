@@ -43,8 +43,7 @@ class ConfirmAtCommit(Confirmation):
         self._finished: list[Unconfirmed] = self._run.attempts.finished_sends
         self._confirming: list[Unconfirmed] = []
         """The sends that `_confirm_loop` has taken from `_finished`, and has yet to confirm."""
-        batching = self._settings.batching
-        self._window = CommitWindow(MAX_UNCONFIRMED, 1 if batching is None else batching.size)
+        self._window = CommitWindow(MAX_UNCONFIRMED)
         self._confirmation_due = asyncio.Event()
         self._waiters: list[asyncio.Future[FlyqError | None]] = []
         self._refusal: FlyqError | None = None

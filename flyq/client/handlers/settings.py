@@ -96,6 +96,6 @@ def _batching(size: int | None, wait_ms: float) -> Batching | None:
         return None
     if type(size) is not int or size < 1:
         raise UsageError(f"batch_size must be a positive integer, not {size!r}")
-    if not wait_ms >= 0:
-        raise UsageError("batch_wait_ms must be at least 0")
+    if not (isinstance(wait_ms, int | float) and 0 <= wait_ms < inf):
+        raise UsageError(f"batch_wait_ms must be at least 0 and finite, not {wait_ms!r}")
     return Batching(size, wait_ms / 1000)

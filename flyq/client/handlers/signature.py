@@ -41,6 +41,8 @@ def _check_confirm(settings: RunSettings) -> None:
         raise UsageError(f"confirm must be 'attempt' or 'commit', not {settings.confirm!r}")
     if settings.exactly_once is not None:
         raise UsageError("confirm='commit' cannot be used with exactly_once, whose transactions confirm the sends")
+    if settings.batching is not None:
+        raise UsageError("confirm='commit' cannot be used with batch_size: a list waits only once for its sends")
     if settings.producer is None:
         raise UsageError("confirm='commit' needs producer=, because it confirms only the sends of that argument")
 

@@ -12,7 +12,7 @@ import pytest
 
 import flyq
 from flyq.cli.worker.command import worker
-from flyq.errors import DeliveryFailed, HandlerFailed, TransactionAborted, UsageError
+from flyq.errors import HandlerFailed, TransactionAborted, UsageError
 from flyq.model.dead_letters import REPLAY_HEADER, fingerprint
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 from tests.support.waiting import until
@@ -22,7 +22,7 @@ IN = flyq.TopicPartition("in", 0)
 ALL = list(range(COUNT))
 GOOD = [number for number in ALL if number != BAD]
 SLOW = pytest.mark.slow
-MODES = pytest.mark.parametrize("mode", ["attempt", "commit", "exactly_once"])
+MODES = pytest.mark.parametrize("mode", ["attempt", "exactly_once"])
 
 
 @pytest.fixture
@@ -205,16 +205,13 @@ async def test_output_that_the_broker_rejects_fails_only_its_record(client, mode
     assert (output if mode == "exactly_once" else sorted(set(output)), await stored(client, "dead")) == (GOOD, [BAD])
 
 
-@pytest.mark.parametrize(
-    ("mode", "error", "offset"),
-    [("commit", DeliveryFailed, 0), pytest.param("exactly_once", TransactionAborted, BAD, marks=SLOW)],
-)
-async def test_rejected_output_that_cannot_become_a_dead_letter_ends_the_run(client, mode, error, offset):
+@SLOW
+async def test_rejected_output_that_cannot_become_a_dead_letter_ends_the_run(client):
     consumer = reader(client, auto_commit_interval_ms=LONG_MS)
-    with pytest.raises(error):
-        async with Copier(client, mode, keyless=BAD, consumer=consumer, dead_letter_topic=None) as copier:
+    with pytest.raises(TransactionAborted):
+        async with Copier(client, "exactly_once", keyless=BAD, consumer=consumer, dead_letter_topic=None) as copier:
             await copier.finished()
-    assert await committed(client) == offset
+    assert await committed(client) == BAD
 
 
 @pytest.mark.parametrize("bad", [[0], [BAD], [4, 7], ALL])
@@ -332,7 +329,7 @@ async def test_a_stop_under_a_quota_commits_all_stored_output(client):
     await fill(client, range(10_000), "wide")
     await client.admin.alter_quota("default", {"bytes_in_per_second": 300_000})
     async with client.producer() as producer, reader(client, "wide", auto_commit_interval_ms=LONG_MS) as consumer:
-        options = {"confirm": "commit", "batch_size": 200, "shutdown_timeout_ms": 10_000}
+        options = {"batch_size": 200, "shutdown_timeout_ms": 10_000}
         run = asyncio.create_task(consumer.run(copy, producer=producer, **options))
         await until(lambda: len(handled) >= 2_400)
     await run
@@ -366,6 +363,8 @@ async def test_a_process_pool(client):
         ({"batch_size": "5"}, "batch_size"),
         ({"batch_wait_ms": 5}, "batch_wait_ms needs batch_size"),
         ({"batch_size": 5, "batch_wait_ms": -1}, "batch_wait_ms must be at least 0"),
+        ({"batch_size": 5, "batch_wait_ms": None}, "batch_wait_ms must be .*, not None"),
+        ({"batch_size": 5, "confirm": "commit"}, "confirm='commit' cannot be used with batch_size"),
     ],
 )
 async def test_invalid_options_are_refused(client, options, message):
@@ -379,6 +378,7 @@ async def test_invalid_options_are_refused(client, options, message):
     [
         ("-q jobs --drop-failed --batch-size 5", "--batch-size cannot be used with --queue"),
         ("-t in --batch-wait 1s", "--batch-wait needs --batch-size"),
+        ("-t in --batch-size 5 --confirm commit", "--confirm commit cannot be used with --batch-size"),
     ],
 )
 def test_the_command_refuses_senseless_options(options, message):

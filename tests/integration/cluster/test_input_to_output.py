@@ -184,7 +184,7 @@ WAYS = {
     ways.queue_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.transactional_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.batch_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
-    ways.batch_confirm_at_commit: (UP, PAST_CLOSE_TIMEOUT, None),
+    ways.waiting_batch_worker: (UP, PAST_CLOSE_TIMEOUT, None),
     ways.transactional_batch_worker: (UP, PAST_CLOSE_TIMEOUT, None),
     ways.outbox_relay: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.replay: (UP, PAST_CLOSE_TIMEOUT, defaults),
@@ -197,7 +197,7 @@ AT_LEAST_ONCE = (
     ways.confirm_at_commit,
     ways.confirm_at_commit_sync,
     ways.batch_worker,
-    ways.batch_confirm_at_commit,
+    ways.waiting_batch_worker,
     ways.queue_worker,
     ways.shared_producer,
 )
@@ -239,9 +239,7 @@ with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"], client_id="copier")
 """
 
 
-@pytest.mark.parametrize(
-    "mode", ["exactly_once", *(pytest.param(mode, marks=pytest.mark.heavy) for mode in ("attempt", "commit"))]
-)
+@pytest.mark.parametrize("mode", ["exactly_once", pytest.param("attempt", marks=pytest.mark.heavy)])
 async def test_batches_arrive_through_rebalances_a_kill_a_quota_and_a_bad_record(tmp_path, mode):
     async def start(name):
         servers = environment(FLYQ_BOOTSTRAP_SERVERS=",".join(site.addresses))

@@ -137,8 +137,8 @@ async def batch_worker(site):
     return await _work(site, "handlers:copy_batch -t in --batch-size 100")
 
 
-async def batch_confirm_at_commit(site):
-    return await _work(site, "handlers:copy_batch -t in --batch-size 100 --batch-wait 100ms --confirm commit")
+async def waiting_batch_worker(site):
+    return await _work(site, "handlers:copy_batch -t in --batch-size 100 --batch-wait 100ms")
 
 
 async def transactional_batch_worker(site):

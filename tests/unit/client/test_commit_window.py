@@ -14,28 +14,29 @@ def settle(window, rate, latency):
 
 @pytest.mark.parametrize("rate", [3, 300, 10_000])
 def test_the_window_follows_the_rate(rate):
-    window = CommitWindow(20_000, 1)
+    window = CommitWindow(20_000)
     settle(window, 10**6, 0.005)
     assert window.size == 20_000
     assert 0.9 < settle(window, rate, 0.005) < 1.4
 
 
 def test_a_burst_within_the_quota_does_not_open_the_window():
-    window = CommitWindow(20_000, 1)
+    window = CommitWindow(20_000)
     for _ in range(1_000):
         window.confirmed(20, 0.0)
     assert window.size == 60
 
 
 def test_throttle_time_counts_and_is_not_taken_for_latency():
-    window = CommitWindow(20_000, 200)
+    window = CommitWindow(20_000)
+    window.size = 1
     for _ in range(10):
         window.confirmed(1, 0.0, throttle_seconds=1.2)
         assert window.size == 1
 
 
 def test_a_light_load_does_not_close_the_window():
-    window = CommitWindow(20_000, 1)
+    window = CommitWindow(20_000)
     settle(window, 10**6, 0.005)
     window.confirmed(1, 0.5)
     assert window.size == 20_000
@@ -43,15 +44,7 @@ def test_a_light_load_does_not_close_the_window():
 
 @pytest.mark.parametrize("latency", [0.8, 1.5, 2.5])
 def test_latency_does_not_keep_the_window_closed(latency):
-    window = CommitWindow(20_000, 1)
+    window = CommitWindow(20_000)
     window.size = 1
     settle(window, 10**6, latency)
     assert window.size > 500
-
-
-@pytest.mark.parametrize(("batch_size", "first", "largest"), [(10, 4, 2_000), (500, 1, 40), (10**6, 1, 1)])
-def test_a_batch_counts_as_its_records(batch_size, first, largest):
-    window = CommitWindow(20_000, batch_size)
-    assert window.size == first
-    settle(window, 10**6, 0.005)
-    assert window.size == largest
