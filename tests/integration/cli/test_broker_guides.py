@@ -11,7 +11,7 @@ from tests.support.manual.console import console_steps, run_step
 
 pytestmark = pytest.mark.slow
 
-TASKS = ("concepts", "set-retention", "add-partitions", "rewind-a-group")
+TASKS = ("concepts", "set-retention", "add-partitions", "rewind-a-group", "command-line")
 PAGES = {name: (ROOT / f"docs/guides/{name}.md").read_text() for name in TASKS}
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 TIMES = re.compile(r"\d{4}-\d\d-\d\dT\S+ \(.*? ago\)|\b[\d.]+ (?:ms|s|m \d+ s)\b")
@@ -22,9 +22,9 @@ def outline(output):
     return [" ".join(TIMES.sub("TIME", line).split()) for line in output.splitlines()]
 
 
-@pytest.mark.parametrize("page", TASKS)
+@pytest.mark.parametrize("page", [*TASKS, "compaction"])
 def test_the_commands(page, shell, tmp_path):
-    steps = console_steps(PAGES[page])
+    steps = console_steps((ROOT / f"docs/guides/{page}.md").read_text())
     assert len(steps) >= 5
     found = [(command, outline(run_step(command, shell, tmp_path))) for command, _ in steps]
     assert found == [(command, outline(output)) for command, output in steps]

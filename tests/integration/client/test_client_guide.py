@@ -33,3 +33,11 @@ async def test_connecting_producing_and_consuming(flyq_broker):
         consuming.cancel()
         await asyncio.wait([consuming])
     assert printed == [b"tea", b"jam", b"cake"]
+
+
+async def test_administration(flyq_broker):
+    printed = []
+    async with flyq.connect(flyq_broker.bootstrap_servers) as client:
+        await start(example("Administration"), client=client, print=printed.append)
+        assert "refunds" in str(printed)
+        assert "refunds" not in str(await client.admin.list_topics())
