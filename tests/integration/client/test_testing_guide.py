@@ -23,7 +23,7 @@ def test_the_guide_has_examples():
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_example(name, flyq_broker):
     names = {}
-    exec(EXAMPLES[name], names)  # noqa: S102
+    exec(EXAMPLES[name], names)
     if inspect.iscoroutinefunction(names[name]):
         asyncio.run(names[name](flyq_broker))
     else:
