@@ -23,7 +23,9 @@ def outline(output):
 
 
 @pytest.mark.parametrize("page", [*TASKS, "compaction"])
-def test_the_commands(page, shell, tmp_path):
+def test_the_commands(page, shell, tmp_path, flyq):
+    # The pages share a broker, and one of them changes this default.
+    assert flyq("admin", "configs", "alter", "--cluster", "--remove", "retention.ms", "--yes").code == 0
     steps = console_steps((ROOT / f"docs/guides/{page}.md").read_text())
     assert len(steps) >= 5
     found = [(command, outline(run_step(command, shell, tmp_path))) for command, _ in steps]
