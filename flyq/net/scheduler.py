@@ -19,7 +19,7 @@ from flyq.model.limits import KIB
 
 _MAX_OUTBOX_BYTES: Final = 64 * KIB
 """An `Outbox` that contains more than this is sent at once."""
-_MAX_GROUP_CONNECTIONS: Final = 32
+_MAX_GROUP_CONNECTIONS: Final = 64
 _MAX_GROUP_SECONDS: Final = 0.02
 """At either limit, the responses so far are written before more requests are served. Those clients can then prepare
 their next requests while the broker serves the others."""
