@@ -27,6 +27,7 @@ CASES = {
     "/readyz": ["/readyz"],
     "/ui": ["/ui"],
     "/ui/": ["/ui/"],
+    "/ui/manual/{name}": ["/ui/manual/index.md"],
     "/ui/{name}": ["/ui/app.js"],
     "/v1/activity": ["/v1/activity"],
     "/v1/brokers": ["/v1/brokers"],

@@ -57,6 +57,6 @@ async def test_the_data_and_its_backups_open(release: Version, tmp_path: Path) -
         saved[continued.backup_id] = await state(client)
 
     for backup_id, expected in saved.items():
-        async with broker(tmp_path / backup_id) as target:
+        async with broker(tmp_path / backup_id, initial_feature_level=1) as target:  # the restore must raise it
             await target.admin.restore_backup(backups.path, backup_id=backup_id)
             assert await state(target) == expected

@@ -103,8 +103,9 @@ async def produce(client: Client, keys, value: bytes | None = bytes(3000), topic
 
 
 @contextlib.asynccontextmanager
-async def broker(path: Path, cluster_id: str = ""):
-    config = BrokerConfig(broker=BrokerSection(data_dir=str(path), cluster_id=cluster_id), listen=ListenSection(port=0))
+async def broker(path: Path, cluster_id: str = "", **settings):
+    section = BrokerSection(data_dir=str(path), cluster_id=cluster_id, **settings)
+    config = BrokerConfig(broker=section, listen=ListenSection(port=0))
     async with Broker(config) as running, connect(f"127.0.0.1:{running.port}") as client:
         client.address, client.broker = f"127.0.0.1:{running.port}", running
         yield client
