@@ -20,7 +20,7 @@ SUSPENSION_SECONDS: Final = 3600
 CANCELLED: Final = "cancelled"
 INEFFECTIVE: Final = "ineffective"
 """The reasons for a suspension."""
-LAG_SECONDS: Final = 2.5
+LAG_SECONDS = 2.5
 """A follower that has not caught up for this long is reported as behind. It is half of replica.lag.time.max (L7)."""
 
 
