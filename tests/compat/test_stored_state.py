@@ -18,6 +18,7 @@ from tests.compat.versions import CURRENT, KAFKA_RELEASES, Version, on_releases
 from tests.integration.cluster.replicated_metadata import wait_for_metadata
 from tests.support.clusters.cluster import ProcessCluster
 from tests.support.clusters.scaling import adopt
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, on_releases(*KAFKA_RELEASES)]
 
@@ -99,7 +100,13 @@ async def test_a_backup_is_restored_and_updated(release: Version, tmp_path: Path
         await run_both(CURRENT, "resume", new)
 
         admin = (await new.client()).admin
-        await admin.remove_group_members("classic")
+
+        async def has_no_members() -> bool:
+            [group] = (await admin.describe_groups(["classic"])).values()
+            return not group.members
+
+        await admin.remove_group_members("classic")  # returns before the removal is stored
+        await until(has_no_members)
         await admin.delete_topics(["payments"])
         await cli(CURRENT, new, f"backup restore {updated} payments --yes")
         assert [at.offset for at in (await admin.group_offsets("classic")).values()] == [101]
