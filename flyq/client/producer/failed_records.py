@@ -5,7 +5,7 @@ threads or tasks, so it raises those that no flush had raised when it began. Onl
 independent.
 
 A sender that is not part of a running handler, such as a shared pool's thread, may send for any handler. The next flush
-of every handler that was running when such a record failed therefore raises, whoever else has got the failure.
+of every handler that was running when such a record failed therefore raises, even if another flush has done so.
 
 The event loop adds failures while any thread takes them. There is no lock, because a signal handler may flush.
 """
