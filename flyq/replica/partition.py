@@ -224,7 +224,9 @@ class Partition(TieredPartition):
         self.check_epoch(leader_epoch, restore=True)
         leader = self.replica.leader
         stable = leader.latest_offset(-1, self._driver.now())
-        if not self.config.restoring or leader.produce_queue.waiting or stable < self.log.log_end_offset:
+        if not self.config.restoring:
+            raise NotReady(f"topic {self.topic} is open to clients; if it has just been opened, run the command again")
+        if leader.produce_queue.waiting or stable < self.log.log_end_offset:
             raise NotReady(f"topic {self.topic} still has pending writes or an open transaction")
         if offset >= stable:
             return StoredRead(b"", offset, None)

@@ -3,11 +3,13 @@
 import asyncio
 import socket
 from contextlib import closing
+from unittest.mock import AsyncMock
 
 import pytest
 from aiokafka import AIOKafkaConsumer
 from aiokafka import TopicPartition as KafkaPartition
 
+import flyq
 from flyq import OffsetAndMetadata, TopicPartition, errors
 from flyq.client.backup.remote import Remote
 from flyq.client.cluster.bootstrap import parse_bootstrap
@@ -190,3 +192,13 @@ async def test_a_change_after_the_report_keeps_the_topics_closed(m, lost, monkey
     assert await offsets(m.new) == {("billing", "orders-0"): 2, ("early", "orders-0"): 3, ("late", "orders-0"): 3}
     await produce(m.old, "z")
     await m.run("orders-0: offsets 3 to 3 were written to Kafka")
+
+
+async def test_a_topic_that_is_opened_during_the_plan_is_reported_as_open(m, lost, monkeypatch):
+    await m.run()
+    outdated = await Destination(m.new).metadata()
+    await m.run(finish=True)
+    monkeypatch.setattr(Destination, "metadata", AsyncMock(return_value=outdated))
+    async with flyq.connect(m.destination.address, request_timeout_ms=1000) as m.new:
+        with pytest.raises(errors.NotReady, match="orders is open to clients"):
+            await finish(m, lost)

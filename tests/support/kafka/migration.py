@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager, closing
 
 import flyq
 from flyq import OffsetAndMetadata
+from flyq.client.backup import remote
 from flyq.client.backup.remote import Remote
 from flyq.client.cluster.bootstrap import parse_bootstrap
 from flyq.kafka_import.destination import Destination
@@ -88,7 +89,12 @@ async def migration(tmp_path, monkeypatch):
 
 
 def after(monkeypatch, step, *events):
-    """Await one event after each of the next calls of a method of `Destination`."""
+    """Await one event after each of the next calls of a method of `Destination`.
+
+    Topics and groups are handled one at a time. Otherwise, an interruption would abandon another call's request, and
+    the broker could execute it during the next run.
+    """
+    monkeypatch.setattr(remote, "CONCURRENCY", 1)
     method, remaining = getattr(Destination, step), list(events)
 
     async def hooked(*arguments):
