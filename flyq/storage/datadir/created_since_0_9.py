@@ -24,8 +24,13 @@ def mark_created_since_0_9(fs: FileSystem, data_dir: str) -> None:
     write_durably(fs, f"{data_dir}/{CREATED_SINCE_0_9_FILE}", b"")
 
 
+def excludes_earlier_releases(offered_level: int) -> bool:
+    """Whether a new broker starts at a level that releases before 0.9 lack."""
+    return offered_level >= _LEVEL_OF_0_9
+
+
 def mark_new_standalone(fs: FileSystem, data_dir: str, offered_level: int) -> None:
-    """Create the file if a new standalone broker starts at a level that earlier releases lack. Raises `FlyqError`."""
-    if offered_level >= _LEVEL_OF_0_9:
+    """Create the file if a new standalone broker's level excludes earlier releases. Raises `FlyqError`."""
+    if excludes_earlier_releases(offered_level):
         with translate_os_errors(f"writing {CREATED_SINCE_0_9_FILE}", data_dir):
             mark_created_since_0_9(fs, data_dir)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import datetime
 import shutil
+import socket
 
 import pytest
 
@@ -16,7 +17,7 @@ from flyq.broker.cluster.initial_level import InitialLevel
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import reserved_ports
 from flyq.host.temporary import UnflushedFileSystem
-from flyq.model.errors import ConfigError, UnsupportedVersion
+from flyq.model.errors import ConfigError, FlyqError, UnsupportedVersion
 from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.replica.peers.calls import Method
 from flyq.testing import FlyqBroker
@@ -124,6 +125,17 @@ async def test_a_crash_before_the_decision_keeps_the_offer(standalone, decisions
     decisions.set()
     await standalone.start(1)
     assert await standalone.level() == level
+
+
+async def test_a_failed_first_start_does_not_count_as_a_start_at_the_highest_level(standalone, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as occupied:
+        config, _ = load_config(str(tmp_path / "1/flyq.toml"), SETTINGS, {"listen.port": occupied.getsockname()[1]})
+        with pytest.raises(FlyqError, match="cannot listen"):
+            await Broker(config, fs=UnflushedFileSystem()).start()
+    await standalone.start(1, level=12)
+    async with flyq.connect(standalone.running[1].address) as client:
+        described = await client.admin.describe_cluster()
+    assert (described.feature_level, described.created_since_0_9) == (12, False)
 
 
 async def test_a_request_waits_for_the_decision(standalone, decisions):
