@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from flyq.cli.common.output import result_count
+from flyq.cli.common.output import note_count, result_count
 from tests.support.commands import Flyq, on_terminal
 
 
@@ -142,12 +142,14 @@ def test_only_a_terminal_is_told_which_partitions_lose_nothing(flyq: Flyq, topic
         assert f"{topic}-1: no records {verb}" in shown
 
 
-def test_a_count_of_one_is_singular_except_in_piped_results(flyq: Flyq, topic: str, monkeypatch) -> None:
+def test_a_count_of_one_is_singular_except_in_a_pipe(flyq: Flyq, topic: str, monkeypatch) -> None:
     reset = flyq("admin", "groups", "reset-offsets", topic, topic, "-p", 0, "--to-earliest")
-    assert "Set 1 committed offset of 1 group?" in reset.err
+    assert "Set 1 committed offsets of 1 groups?" in reset.err
     for is_terminal, expected in (False, "1 ACLs"), (True, "1 ACL"):
         monkeypatch.setattr("sys.stdout.isatty", lambda answer=is_terminal: answer)
         assert [result_count(count, "ACLs", "ACL") for count in (1, 2000)] == [expected, "2000 ACLs"]
+        monkeypatch.setattr("sys.stderr.isatty", lambda answer=is_terminal: answer)
+        assert [note_count(count, "ACL") for count in (1, 2000)] == [expected, "2000 ACLs"]
 
 
 @pytest.mark.slow

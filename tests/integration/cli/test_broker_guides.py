@@ -57,7 +57,7 @@ def test_each_way_to_rewind(flyq, tmp_path, monkeypatch):
 def test_a_running_group_is_not_rewound(flyq, topic, address):
     with connect(address) as client, client.consumer(topic, group_id="running"):
         result = flyq("admin", "groups", "reset-offsets", "running", topic, "--to-earliest", "--yes")
-    assert result.code == 1 and "has 1 member; stop it" in result.err
+    assert result.code == 1 and "has 1 members; stop them" in result.err
 
 
 def test_only_a_possible_partition_count_needs_confirmation(flyq, topic):

@@ -79,7 +79,7 @@ async def test_every_report_has_the_same_counts(flyq, address, topic):
     groups = partial(run, "admin", "groups")
     assert "an import repeats them" in (await groups("export-offsets", topic)).err
     assert (
-        "1 record to skip, 7 to read again" in (await groups("reset-offsets", topic, "--shift-by=1", "--dry-run")).err
+        "1 records to skip, 7 to read again" in (await groups("reset-offsets", topic, "--shift-by=1", "--dry-run")).err
     )
     assert "3 records to skip, 0 to read again" in (await groups("reset-offsets", topic, "--to-latest", "-y")).err
     await groups("reset-offsets", topic, "--to-offset=4", "-y")

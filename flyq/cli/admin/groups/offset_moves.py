@@ -9,13 +9,12 @@ from flyq.cli.admin.groups.offset_files import FileOffset
 from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, Move, ResetKind, ResetTarget, plan
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.options import confirm
-from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit_json, emit_table, note
+from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit_json, emit_table, note, note_count
 from flyq.cli.common.results import Results, catch_error
 from flyq.cli.state.groups import group_error
 from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import ResetPartition
-from flyq.model.units import counted
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient
@@ -153,7 +152,8 @@ async def plan_from_file(
 def _blocking_error(info: GroupInfo, *, allow_missing: bool) -> FlyqError | None:
     """Return the error that prevents a reset, if any. With `allow_missing`, an unknown group is not an error."""
     if info.members:
-        members, them = counted(len(info.members), "member"), "it" if len(info.members) == 1 else "them"
+        members = note_count(len(info.members), "member")
+        them = "them" if members.endswith("s") else "it"
         return GroupHasMembers(f"the group has {members}; stop {them} or use remove-members, then retry")
     error = group_error(info)
     return None if allow_missing and isinstance(error, UnknownGroup) else error
@@ -164,7 +164,7 @@ def _missing_partition_error(offsets: Sequence[FileOffset], topics: Topics) -> F
         if entry.topic not in topics.partitions:
             return UnknownTopic(f"there is no topic {entry.topic!r}")
         if entry.partition >= (count := topics.partitions[entry.topic]):
-            size = counted(count, "partition")
+            size = note_count(count, "partition")
             return UnknownPartition(f"{entry.topic} has {size}; partition {entry.partition} does not exist")
     return None
 
@@ -184,7 +184,7 @@ async def apply_plans(
     if valid and not dry_run and not yes:
         _print_preview(valid)
         moves = sum(len(group_plan.moves) for group_plan in valid)
-        confirm(f"Set {counted(moves, 'committed offset')} of {counted(len(valid), 'group')}?", yes=False)
+        confirm(f"Set {note_count(moves, 'committed offset')} of {note_count(len(valid), 'group')}?", yes=False)
     results, timeout_ms = Results(), client.settings.request_timeout_ms
     for group_plan in plans:
         error = group_plan.error
@@ -233,7 +233,7 @@ def _add_results(results: Results, group_plan: GroupPlan, error: FlyqError | Non
 def _print_counts(group_plan: GroupPlan) -> None:
     skipped, repeated = sum(move.skipped for move in group_plan.moves), sum(move.repeated for move in group_plan.moves)
     lag = sum(move.lag for move in group_plan.moves)
-    moves = f"{counted(skipped, 'record')} to skip, {repeated:,} to read again"
+    moves = f"{note_count(skipped, 'record', number_format=',')} to skip, {repeated:,} to read again"
     note(f"{id_text(group_plan.group)}: {moves}; {lag:,} left to read")
 
 
