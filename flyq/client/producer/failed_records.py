@@ -29,6 +29,10 @@ from flyq.model.errors import DeliveryFailed, FlyqError
 
 _MIN_HISTORIES_TO_MERGE = 100
 _MAX_UNOWNED_FAILURES = 1_000
+_UNOWNED_ADVICE = (
+    "; the sender was outside the handlers, so it may have sent for this one (to fail only the right handler, submit a "
+    "pool's jobs with contextvars.copy_context().run)"
+)
 _sequence = count()
 _by_position = attrgetter("records")
 
@@ -214,12 +218,13 @@ class FailedRecords:
             yield
             unowned = [] if caller.handler is None else self._unowned.take(caller.handler)
             failures = self._take_own(raised, caller) + self._take(self._raised_positions() | starts.copy(), caller)
+            advice = "" if failures else _UNOWNED_ADVICE
             failures = failures or unowned  # their sum could count a record twice
         finally:
             self._flushes.pop(token, None)
         if failures and (caller.is_owner or caller.handler is not None):
             self._raised_to_sender_at = next(_sequence)
-        raise_failures(failures)
+        raise_failures(failures, advice)
 
     def take_at_close(self) -> list[Failures]:
         """Closing repeats only failures that another sender may have taken for its own."""
@@ -259,12 +264,12 @@ class FailedRecords:
             log.error("a producer has closed, and %s", _describe(_total(unraised)))
 
 
-def raise_failures(failures: Iterable[Failures]) -> None:
-    """Raise one `DeliveryFailed` if there are any failures."""
+def raise_failures(failures: Iterable[Failures], advice: str = "") -> None:
+    """Raise one `DeliveryFailed` if there are any failures. Its message ends with `advice`."""
     if failures := list(failures):
         total = _total(failures)
         details = {"records": total.records, "error": type(total.first_error).__name__}
-        raise DeliveryFailed(_describe(total), details) from copy_without_traceback(total.first_error)
+        raise DeliveryFailed(_describe(total) + advice, details) from copy_without_traceback(total.first_error)
 
 
 def _between(start: _Position, end: _Position) -> list[Failures]:

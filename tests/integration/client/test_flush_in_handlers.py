@@ -192,6 +192,20 @@ async def test_jobs_that_flush_in_a_pool_get_only_their_own_failures(failed):
     assert await in_handler(handle) == [1, 0, 0]
 
 
+async def test_a_failure_that_a_pool_has_caught_comes_with_advice(failed):
+    def handle():
+        job = Context()
+        job.run(fail, failed)
+        job.run(flush, failed)
+        with pytest.raises(DeliveryFailed, match="copy_context"), failed.raising(current_owner()):
+            pass
+        fail(failed)
+        with pytest.raises(DeliveryFailed, match=r"missing$"), failed.raising(current_owner()):
+            pass
+
+    await in_handler(handle)
+
+
 async def test_a_task_that_outlives_its_handler_may_send_for_any_other(failed):
     def handle():
         sender.run(fail, failed)
