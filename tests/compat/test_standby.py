@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from flyq import Client
 from flyq.client.backup.remote import Remote
 from flyq.metadata.image.group_configs import SESSION_MS
 from flyq.model.feature_levels import STANDBY_LEVEL
@@ -56,6 +57,11 @@ async def test_a_standby_continues_and_fails_over(release: Version, tmp_path: Pa
         assert b"".join(record.key for record in (await contents(target))[2]) == b"abcnewer!"
 
 
+async def has_members(client: Client, group: str) -> bool:
+    [info] = (await client.admin.describe_groups([group])).values()
+    return bool(info.members)
+
+
 @pytest.mark.heavy
 @on_releases(*STANDBY_RELEASES)
 async def test_a_member_that_waited_before_the_upgrade_skips_nothing(release: Version, tmp_path: Path) -> None:
@@ -73,7 +79,9 @@ async def test_a_member_that_waited_before_the_upgrade_skips_nothing(release: Ve
         await target.admin.alter_group("billing", set={SESSION_MS: 60_000})  # so that the member outlasts the upgrade
         async with target.consumer("orders", group_id="billing") as consumer:
             first = asyncio.ensure_future(consumer.getone())
-            await until(lambda: consumer.assignment)
+            await until(lambda: has_members(target, "billing"))
+            if release.name == "0.8.0":  # later releases withhold the offsets, which an assignment waits for
+                await until(lambda: consumer.assignment)
             await replace(standby, CURRENT, standby.nodes[1])
             await target.admin.restore_backup(backups)
             await produce(target, "d")
