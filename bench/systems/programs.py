@@ -13,7 +13,7 @@ import shutil
 import site
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 _COMPLETE_MARKER = "complete"
@@ -106,10 +106,10 @@ def cached(name: str, fetch: Callable[[Path], None]) -> Path:
     return directory
 
 
-def run(command: Sequence[str], directory: Path) -> str:
+def run(command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None) -> str:
     """Return a command's output. Raises `Unavailable` if the command fails."""
     result = subprocess.run(
-        command, cwd=directory, capture_output=True, text=True, check=False, timeout=_TIMEOUT_SECONDS
+        command, cwd=directory, env=environment, capture_output=True, text=True, check=False, timeout=_TIMEOUT_SECONDS
     )
     if result.returncode:
         raise Unavailable(f"`{' '.join(command[:3])}` failed: {(result.stderr or result.stdout).strip()[-500:]}")
