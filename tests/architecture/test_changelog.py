@@ -17,6 +17,7 @@ ENTRIES = {
     "0.7.0": 37,
     "0.8.0": 27,
     "0.9.0": 57,
+    "0.10.0": 64,
 }
 """The list items of each released section. Add a release's count when it is made, and never raise it."""
 SECTIONS = dict(

@@ -16,6 +16,7 @@ from flyq.app.kubernetes.pod import read_pod
 from flyq.app.kubernetes.run_files import user_settings
 from tests.compat.versions import (
     CURRENT,
+    DESCRIPTION_RELEASES,
     JOURNAL_RELEASES,
     OAUTH_RELEASES,
     STANDBY_RELEASES,
@@ -128,6 +129,10 @@ ADDED_IN_0_8: dict[str, Any] = {
     "config": {"broker": {"follower_reads": True}, "oauth": {"sso": PROVIDER | {"allow_unverified_email": True}}},
     "backup": CHANGED["backup"] | {"standbySchedule": "*/5 * * * *"},
 }
+ADDED_IN_0_10: dict[str, Any] = {
+    "config": {"broker": {"initial_feature_level": 12}},
+    "serviceAccountAnnotations": {"role": "tiered"},
+}
 TYPE_OF_KEYWORD = {"items": "array", "maxLength": "string"}
 
 
@@ -217,6 +222,8 @@ def test_released_values_render_the_same_objects(release: Version, values: dict[
         assert_same_objects(release, ADDED_IN_0_7)
     if values is ALTERNATIVES and release.name in STANDBY_RELEASES:
         assert_same_objects(release, ADDED_IN_0_8)
+    if values is ALTERNATIVES and release.name in DESCRIPTION_RELEASES:
+        assert_same_objects(release, ADDED_IN_0_10)
 
 
 def assert_same_objects(release: Version, values: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""A release's remote objects, its record of a demotion and its `auto-demote` file open in the working tree."""
+"""A release's remote objects, topic descriptions, demotions and `auto-demote` file open in the working tree."""
 
 import asyncio
 
@@ -6,12 +6,12 @@ import pytest
 
 from flyq.model.feature_levels import DEMOTION_LEVEL
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, TIERED_RELEASES, on_releases
-from tests.support.backup.backups import contents, produce
+from tests.compat.versions import CURRENT, DESCRIPTION_RELEASES, TIERED_RELEASES, on_releases
+from tests.support.backup.backups import broker, contents, produce
 from tests.support.clusters.demotion import described, until_out_of_path
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, on_releases(*TIERED_RELEASES)]
+pytestmark = pytest.mark.slow
 
 TIERED = {"segment.bytes": 4096, "retention.ms": -1, "remote.storage.enable": True, "local.retention.bytes": 0}
 
@@ -23,6 +23,7 @@ async def until_evicted(client, offset):
     await until(is_evicted, f"the eviction up to offset {offset}")
 
 
+@on_releases(*TIERED_RELEASES)
 async def test_remote_records_are_read_and_continued(release, tmp_path):
     (store := tmp_path / "store").mkdir()
     async with deploy(release, tmp_path / "broker", "standalone") as cluster:
@@ -45,6 +46,29 @@ async def test_remote_records_are_read_and_continued(release, tmp_path):
         assert (await release.run("flyq", *command)).split() == [str(key) for key in range(24)]
 
 
+@on_releases(*DESCRIPTION_RELEASES)
+async def test_a_store_is_restored_by_its_descriptions(release, tmp_path):
+    (store := tmp_path / "store").mkdir()
+    async with deploy(release, tmp_path / "broker", "standalone") as cluster, broker(tmp_path / "new") as new:
+        node, client = cluster.nodes[1], await cluster.client()
+        with (node.directory / "flyq.toml").open("a") as config:
+            config.write(f'[storage]\nremote_url = "{store}"\n')
+        assert await node.stop() == 0
+        await start(release, node)
+        await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": TIERED}})
+        await produce(client, range(12))
+        await until_evicted(client, 10)
+        await until(lambda: list(store.glob("*/*/*/topic-a")), "the description")
+        written = (await contents(client))[2]
+        await node.kill()
+
+        await new.admin.restore_backup(store, configs={"remote.storage.enable": False})
+        restored = (await contents(new))[2]
+        assert len(restored) >= 10 and restored == written[: len(restored)]
+        assert (await new.admin.describe_topics(["orders"]))["orders"].configs["segment.bytes"].value == "4096"
+
+
+@on_releases(*TIERED_RELEASES)
 async def test_a_demotion_outlasts_the_upgrade(release, tmp_path):
     async with deploy(release, tmp_path, "cluster") as cluster:
         client, nodes = await cluster.client(), cluster.nodes.values()

@@ -35,6 +35,7 @@ RELEASES = {
     "0.7.0": "01497f3fbdc419cbde38273659c337f2f88d3fbf",
     "0.8.0": "13c36c28350c732c70bb9f89335c874b921cdea8",
     "0.9.0": "8d80ce182f221215ae84a445e5b61c9157ce7060",
+    "0.10.0": "61d818664d2c2bed5cbc9f48bf3fe24ca4afe2c8",
 }
 KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
@@ -50,6 +51,8 @@ STANDBY_RELEASES = list(RELEASES)[7:]
 """The releases with standby clusters, reads from followers and coordinators that move."""
 TIERED_RELEASES = list(RELEASES)[8:]
 """The releases with tiered storage and the demotion of slow brokers."""
+DESCRIPTION_RELEASES = list(RELEASES)[9:]
+"""The releases that describe each tiered topic in its remote store."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 
