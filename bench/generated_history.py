@@ -8,6 +8,7 @@ from functools import partial
 from fastcrc.crc32 import iscsi as crc32c
 from msgspec.structs import replace
 
+from flyq.client.backup.creating.merge_plan import plan_merges
 from flyq.client.backup.directory import MANIFEST, manifest_name
 from flyq.client.backup.manifest import (
     DataFile,
@@ -18,7 +19,6 @@ from flyq.client.backup.manifest import (
     decode_manifest,
     encode_manifest,
 )
-from flyq.client.backup.merge_plan import plan_merges
 from flyq.records.builder import encode_batch
 from tests.support.backup.memory_s3 import MemoryS3, Object
 

@@ -25,8 +25,8 @@ from bench.process import Child, cpu_seconds, memory_mib
 from bench.transactions.replay_readers import Replay, read_all
 from deploy.cluster_help import free_ports
 from flyq.client.api import Client
-from flyq.host.object_store import open_store
 from flyq.host.ports import reserved_ports
+from flyq.host.remote_store.object_store import open_store
 from flyq.model.errors import error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import GIB, KIB, MIB

@@ -17,15 +17,19 @@ def main() -> None:
     except ImportError as error:
         sys.exit(f"flyq: {error}")
     if os.getpid() == 1:  # in a container, the kernel ignores SIGTERM for PID 1 unless it has a handler
-        from flyq.host.signals import SignalHandler
+        from flyq.host.console.signals import SignalHandler
 
         SignalHandler(signal.SIGTERM, lambda: os._exit(128 + signal.SIGTERM))
     if any(sys.argv[1 : 1 + len(command)] == command for command in _BROKER_COMMANDS):
-        from flyq.host.hangup import catch_hangups
+        from flyq.host.console.hangup import catch_hangups
 
         catch_hangups()  # before the imports below and the command's own, which take a second
     from flyq.host.collector import collector_paused, skip_final_collection
-    from flyq.host.standard_streams import complete_short_writes, configure_output_encoding, occupy_standard_streams
+    from flyq.host.console.standard_streams import (
+        complete_short_writes,
+        configure_output_encoding,
+        occupy_standard_streams,
+    )
 
     if _is_whole_program() and sys.argv[1:2] not in _APPLICATION_COMMANDS:
         skip_final_collection()

@@ -22,8 +22,9 @@ _HAS_CORE = os.path.exists(_LIBRARY)
 COMPILED_CORE = _HAS_CORE and HAS_GIL and not NO_EXTENSIONS
 
 _INTEGRATIONS = frozenset((
-    "flyq.cli.outbox", "flyq.client.backup.object_storage", "flyq.client.tracing.spans", "flyq.host.green_loop",
-    "flyq.outbox", "flyq.tasks", "flyq.testing.container", "flyq.worker.django_support",
+    "flyq.cli.outbox", "flyq.client.backup.object_storage", "flyq.client.tracing.spans",
+    "flyq.host.concurrency.green_loop", "flyq.outbox", "flyq.tasks", "flyq.testing.container",
+    "flyq.worker.django_support",
 ))  # fmt: skip
 """These use the classes of the application's libraries, so they must run again when those libraries do."""
 _DEPENDENCIES = sys.stdlib_module_names | {"msgspec"}

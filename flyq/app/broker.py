@@ -24,10 +24,10 @@ from flyq.broker.settings import BrokerSettings
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts
 from flyq.host.clock import Clock, SystemClock
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint
 from flyq.metadata.controller.roster import removal_error
 from flyq.model.errors import FlyqError

@@ -10,9 +10,9 @@ import msgspec
 from flyq.app.binding import BindingCheck
 from flyq.app.config import BrokerConfig, is_path
 from flyq.app.tls import check_tls_files, tls_paths
+from flyq.host.console.pipes import is_stream
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.pipes import is_stream
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MIB
 from flyq.security.tls.port_tls import client_tls

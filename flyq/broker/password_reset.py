@@ -26,7 +26,7 @@ from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownUser
 from flyq.model.feature_levels import SCRAM_SHA_512_LEVEL
 from flyq.model.limits import KIB, MIB
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.limits import abbreviate
 from flyq.security.audit.log import CHANGE, DENIED, Event
 from flyq.security.authn.verifier import read_sha512_verifier, read_verifier
 

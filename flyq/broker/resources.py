@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 
 from flyq.broker.cluster.cluster_clock import ClusterClock
-from flyq.broker.monitoring.group_usage import RetiredGroupsFile
+from flyq.broker.monitoring.groups.usage import RetiredGroupsFile
 from flyq.broker.monitoring.recent_events import SLOW_SECONDS, RecentEvents
 from flyq.broker.retention_defaults import RetentionDefaults
 from flyq.broker.security import SecurityServices

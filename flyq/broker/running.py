@@ -12,7 +12,7 @@ from flyq.broker.cluster.initial_level import InitialLevel
 from flyq.broker.directory_lock import LockedDirectory
 from flyq.broker.groups.manager import Groups
 from flyq.broker.monitoring.describe_broker import BrokerDescriber
-from flyq.broker.monitoring.expired_offsets import ExpiredOffsets
+from flyq.broker.monitoring.groups.expired_offsets import ExpiredOffsets
 from flyq.broker.monitoring.health import FactsSource, failures
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import before_retention, start_monitoring

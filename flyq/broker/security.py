@@ -14,11 +14,11 @@ from flyq.broker.password_reset import PasswordResets
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.clock import Clock
+from flyq.host.concurrency.tasks import reporting_failures, start_loop
 from flyq.host.filesystem import FileSystem
-from flyq.host.tasks import reporting_failures, start_loop
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
-from flyq.model.report_limits import MAX_LISTED_USERS, abbreviate
+from flyq.model.reports.limits import MAX_LISTED_USERS, abbreviate
 from flyq.model.security import SecurityView
 from flyq.net.registry import ConnectionRegistry
 from flyq.security.audit.files import AuditLog

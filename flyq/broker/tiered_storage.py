@@ -19,10 +19,10 @@ import msgspec
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.cluster.disk_reserve_proposer import DiskReserveProposer
 from flyq.broker.resources import BrokerResources
+from flyq.host.concurrency.pacing import Paced
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.filesystem import Buffer
-from flyq.host.object_store import StoreUnavailable
-from flyq.host.pacing import Paced
-from flyq.host.tasks import start_loop
+from flyq.host.remote_store.object_store import StoreUnavailable
 from flyq.metadata.commands.commands import Command, encode_command
 from flyq.metadata.commands.remote_commands import HoldRemoteRemovals
 from flyq.metadata.controller.remote_logs import uses_store
@@ -33,12 +33,12 @@ from flyq.model.messages.backup import Lineage
 from flyq.model.tiered_config import REMOTE_STORAGE
 from flyq.remote.checked_store import NO_STORE, CheckedStore
 from flyq.remote.marker import marker_error, write_marker
-from flyq.replica.maintenance.remote_descriptions import Describer
-from flyq.replica.maintenance.remote_removal import Remover
-from flyq.replica.maintenance.remote_verification import Verifier
-from flyq.replica.maintenance.tiering import Tiering
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
+from flyq.replica.tiering.descriptions import Describer
+from flyq.replica.tiering.driver import Tiering
+from flyq.replica.tiering.removal import Remover
+from flyq.replica.tiering.verification import Verifier
 from flyq.storage.datadir.copy_guard import removal_obstacle
 
 _log = logging.getLogger("flyq.remote")

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from flyq.host.hangup import Hangups, has_terminal
+from flyq.host.console.hangup import Hangups, has_terminal
 
 _log = logging.getLogger("flyq.broker")
 

@@ -14,9 +14,9 @@ from flyq.cli.common.output import note
 from flyq.cli.hangup_watch import watch_hangups
 from flyq.host.allocator import reuse_freed_memory, use_one_heap
 from flyq.host.collector import collector_paused
-from flyq.host.hangup import catch_hangups
+from flyq.host.concurrency.tasks import start_loop
+from flyq.host.console.hangup import catch_hangups
 from flyq.host.process import raise_open_files_limit
-from flyq.host.tasks import start_loop
 from flyq.model.errors import BrokerUnreachable, FlyqError
 
 if TYPE_CHECKING:

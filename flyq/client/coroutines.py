@@ -10,7 +10,7 @@ from contextvars import ContextVar, copy_context
 from functools import partial
 from typing import Any
 
-from flyq.host.threads import new_event_loop
+from flyq.host.concurrency.threads import new_event_loop
 
 _log = logging.getLogger("flyq.client")
 _started: set[asyncio.Task[None]] = set()

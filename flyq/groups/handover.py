@@ -15,7 +15,7 @@ from flyq.groups.other_protocol import MAX_WAITING_CLIENTS, WAITING_SECONDS
 from flyq.groups.recent import Recent
 from flyq.metadata.image.group_image import GroupsImage
 from flyq.model.messages.offset import WaitingClients
-from flyq.model.report_limits import MAX_LISTED_NAMES
+from flyq.model.reports.limits import MAX_LISTED_NAMES
 
 DELAY_SECONDS = 1.0
 """The delay of each response, because some clients repeat a join without backoff."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetsPartition
-from flyq.model.report_limits import Priority, group_priority
+from flyq.model.reports.limits import Priority, group_priority
 
 _GROUP_COST = 20
 """Visiting a group takes about as long as visiting this many of its offsets."""

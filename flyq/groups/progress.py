@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from flyq.metadata.image.group_image import GroupState, PartitionKey
-from flyq.model.group_lag import is_lagging
+from flyq.model.reports.group_lag import is_lagging
 
 MAX_NEW_GROUPS = 10_000
 

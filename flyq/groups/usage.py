@@ -16,7 +16,7 @@ from flyq.groups.dropped_topics import DEPLOY_MS, DroppedTopics, subscription_of
 from flyq.metadata.image.group_image import NO_GROUP, GroupState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER
-from flyq.model.lag_rules import Usage
+from flyq.model.reports.lag_rules import Usage
 
 SINGLE_USE_MS = 60_000
 """A group that has run for longer was not only used to look at records."""

@@ -2,9 +2,9 @@
 
 No other package accesses files or clocks, except two CLI modules that read user files.
 
-Background loops start through `start_loop` in `tasks.py`, which logs a failure and then restarts the loop with backoff
-or stops its component. Periodic timers use `reporting_failures`. `accelerator.py` selects compiled or Python
-implementations.
+Start with the interfaces, `filesystem.py` and `clock.py`. `accelerator.py` selects compiled or Python implementations.
+`concurrency/` has tasks and threads, `console/` the standard streams and signals, `children/` child processes, and
+`remote_store/` the store of tiered topics.
 """
 
 import time

@@ -16,7 +16,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from flyq.host.threads import ModuleLock
+from flyq.host.concurrency.threads import ModuleLock
 
 
 class HostAddress(NamedTuple):

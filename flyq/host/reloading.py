@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Generic, NamedTuple, TypeVar
 
+from flyq.host.concurrency.shared_call import SharedCall
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.shared_call import SharedCall
 from flyq.model.errors import AuthenticationFailed, ConfigError, FlyqError
 from flyq.model.limits import MIB
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.kafka.broker import BoundPort, KafkaBroker
 from flyq.kafka.connection import KafkaConnection
 from flyq.kafka.stalled_offsets import CHECK_SECONDS

@@ -5,10 +5,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from flyq.client.api import Client
-from flyq.client.backup.opening import reuses_epochs
-from flyq.client.backup.planning import closed_log_bounds
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore import pages, raise_first_error
+from flyq.client.backup.restoring.execution import pages, raise_first_error
+from flyq.client.backup.restoring.opening import reuses_epochs
+from flyq.client.backup.restoring.survey import closed_log_bounds
 from flyq.kafka_import.batches import Chunk
 from flyq.kafka_import.offsets import GroupPlan
 from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy

@@ -4,6 +4,7 @@
 `listeners.py` has the endpoints that a broker registers for its named listeners.
 `masking.py` removes secrets from messages.
 `registry.py` loads and calls plugins, and `plugin_status.py` records their failures.
+`reports/` has the rules by which brokers, commands and the dashboard describe a cluster.
 """
 
 from flyq._aliases import forward_released_names

@@ -18,8 +18,8 @@ from ssl import SSLContext
 from typing import NamedTuple
 
 from flyq.host.clock import thread_time
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.descriptors import descriptor_budget
-from flyq.host.tasks import start_loop
 from flyq.model.limits import HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB
 from flyq.net.backlog import BacklogPolicy
 from flyq.net.handshake_share import HandshakeShare

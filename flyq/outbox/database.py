@@ -8,7 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Protocol, TypeVar
 
-from flyq.host.daemon_executor import DaemonExecutor
+from flyq.host.concurrency.daemon_executor import DaemonExecutor
 from flyq.model.errors import FlyqError
 from flyq.outbox.store import Store
 

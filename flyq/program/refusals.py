@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from flyq.client.cluster.interruption import interruptible
 from flyq.host.clock import boot_time
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import AuthenticationFailed, FlyqError
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 import msgspec
 
 from flyq.host.clock import Clock, SystemClock
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.filesystem import FileSystem
-from flyq.host.tasks import start_loop
 from flyq.model.errors import BrokerShuttingDown, FlyqError, InvalidRequest, NotReady, OutcomeUnknown, StorageFull
 from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES, MAX_JOURNAL_SNAPSHOT_BYTES, MAX_NODE_ID, MIB
 from flyq.net.peer.transport import PROCESS_ID_SIZE, Hello, Transport

@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Generic, TypeVar
 
-from flyq.host.tasks import report_failure
+from flyq.host.concurrency.tasks import report_failure
 from flyq.model.errors import FlyqError, NotAvailable
 
 T = TypeVar("T")

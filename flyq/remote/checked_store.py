@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 
 from flyq.host.filesystem import Buffer
-from flyq.host.object_store import ObjectStore, StoreUnavailable
+from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
 from flyq.model.remote_description import description_names
 from flyq.model.remote_log import object_end
 from flyq.remote.marker import MarkerLost, marker_error

@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
+from flyq.host.concurrency.pacing import Paced
 from flyq.host.filesystem import Buffer
-from flyq.host.object_store import ObjectStore, StoreUnavailable
-from flyq.host.pacing import Paced
+from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
 from flyq.model.errors import NotAvailable
 from flyq.model.messages.remote import BEYOND_END, MISSING
 from flyq.model.remote_log import RemoteLog, RemoteObject, named_object, object_name

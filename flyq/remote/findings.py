@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from flyq.model.messages.remote import BEYOND_END, DAMAGED, MAX_FAULTS, MISSING, RemoteFault
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_name
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.limits import abbreviate
 
 _MAX_NAMED_RANGES = 5
 _EFFECTS = {

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 
-from flyq.host.object_store import ObjectStore, StoreUnavailable
+from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
 
 
 class MarkerLost(StoreUnavailable):

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from flyq.host.filesystem import Buffer
-from flyq.host.object_store import ObjectStore, StoreUnavailable
+from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptLog, NotAvailable
 from flyq.model.ids import PartitionId

@@ -30,7 +30,7 @@ MAINTENANCE_THREADS = 4
 
 
 class TieredWrites(Protocol):
-    """Implemented by `flyq.replica.maintenance.tiering.Tiering`."""
+    """Implemented by `flyq.replica.tiering.driver.Tiering`."""
 
     async def raise_start(self, partition_id: PartitionId, offset: int) -> int: ...
 

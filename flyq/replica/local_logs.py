@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from types import MappingProxyType
 
-from flyq.host.pacing import Paced
+from flyq.host.concurrency.pacing import Paced
 from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.errors import FlyqError, StorageFailed

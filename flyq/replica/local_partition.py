@@ -11,8 +11,8 @@ from flyq.model.errors import CorruptLog, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.messages.transaction import ProducerInfo
 from flyq.model.remote_log import RemoteLog
+from flyq.model.reports.retention_notice import size_from
 from flyq.model.request import Peer
-from flyq.model.retention_notice import size_from
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.context import ReplicaContext
 from flyq.replica.readable import ReadOutcome, StoredBatches, StoredRead

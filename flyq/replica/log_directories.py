@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
-from flyq.host.tasks import report_failure
+from flyq.host.concurrency.tasks import report_failure
 from flyq.metadata.image.delta import Delta, merge_deltas
 from flyq.model.errors import (
     CorruptLog,

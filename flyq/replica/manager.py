@@ -14,9 +14,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
 
+from flyq.host.concurrency.pacing import Paced
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.filesystem import FileSystem
-from flyq.host.pacing import Paced
-from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState

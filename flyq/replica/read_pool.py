@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
-from flyq.host.client_queue import ClientQueue
 from flyq.host.clock import Clock
+from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.model.errors import LogClosed
 from flyq.model.request import Peer
 

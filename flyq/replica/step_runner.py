@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any
 
 from flyq.host.bulk_writes import reporting_progress
-from flyq.host.time_slices import TimeSlices
+from flyq.host.concurrency.time_slices import TimeSlices
 from flyq.model.errors import LogClosed, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.context import REPLICATION_READ_THREADS, ReplicaContext

@@ -6,8 +6,8 @@
 
 All clients of a process share one background thread, and any thread may use them; `boundary.py` has the rules.
 
-Under gevent, that thread is a greenlet (`flyq/host/green_loop.py`). Signal handlers and finalizers can run inside any
-call, so application threads share no lock with it, and callbacks and logging have a thread of their own.
+Under gevent, that thread is a greenlet (`flyq/host/concurrency/green_loop.py`). Signal handlers and finalizers can run
+inside any call, so application threads share no lock with it, and callbacks and logging have a thread of their own.
 """
 
 from __future__ import annotations

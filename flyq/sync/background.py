@@ -13,7 +13,7 @@ from typing import Any
 
 from flyq.client.events import log
 from flyq.client.interruptions import has_program_failed
-from flyq.host import threads
+from flyq.host.concurrency import threads
 from flyq.model.errors import ClientClosed
 from flyq.sync.boundary import STOP_SECONDS, Background, Call
 from flyq.sync.callbacks import Callbacks

@@ -26,9 +26,9 @@ from contextvars import Context, copy_context
 from typing import Any, Generic, TypeVar
 
 from flyq.client.events import log
-from flyq.host import threads
 from flyq.host.clock import SystemClock
-from flyq.host.daemon_executor import DaemonExecutor
+from flyq.host.concurrency import threads
+from flyq.host.concurrency.daemon_executor import DaemonExecutor
 from flyq.model.errors import ClientClosed, ClientForked, UsageError
 from flyq.sync.callbacks import Callbacks
 from flyq.sync.deadline import Waiter, seconds_left

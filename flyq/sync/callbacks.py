@@ -15,8 +15,8 @@ from traceback import print_exception
 
 from flyq.client.coroutines import needs_running, run_returned
 from flyq.client.events import log
-from flyq.host import threads
 from flyq.host.clock import boot_time
+from flyq.host.concurrency import threads
 from flyq.sync.deadline import Waiter, seconds_left
 from flyq.sync.log_locks import is_in_logging
 

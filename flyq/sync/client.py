@@ -24,7 +24,7 @@ from flyq.client.producer.final_flush import closing_producers
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
 from flyq.client.settings import ClientSettings
-from flyq.host.threads import in_loop_thread
+from flyq.host.concurrency.threads import in_loop_thread
 from flyq.model.errors import ClientClosed
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB

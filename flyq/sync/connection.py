@@ -16,7 +16,7 @@ from flyq.client.closing import hand_over, start_closing
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.queue.worker import Worker
-from flyq.host import threads
+from flyq.host.concurrency import threads
 from flyq.model.errors import ClientClosed
 from flyq.sync.boundary import Background, Call
 from flyq.sync.deadline import seconds_left

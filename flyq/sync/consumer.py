@@ -33,8 +33,8 @@ from flyq.client.records import (
 )
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
-from flyq.host.daemon_executor import DaemonExecutor
-from flyq.host.signals import on_sigterm
+from flyq.host.concurrency.daemon_executor import DaemonExecutor
+from flyq.host.console.signals import on_sigterm
 from flyq.model.errors import ClientClosed, FlyqError, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V

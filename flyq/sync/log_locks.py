@@ -19,7 +19,7 @@ from contextvars import copy_context
 from functools import partial
 from types import FrameType, FunctionType
 
-from flyq.host import threads
+from flyq.host.concurrency import threads
 from flyq.model.errors import UsageError
 
 Defer = Callable[[Callable[[], object]], bool]

@@ -14,7 +14,7 @@ from flyq.client.arguments import wrong_type
 from flyq.client.producer.misuse import ALREADY_OPEN, misuse
 from flyq.client.producer.transaction import ChosenOffsets, enclosing_sync_block
 from flyq.client.producer.transaction import Transaction as AsyncTransaction
-from flyq.host import threads
+from flyq.host.concurrency import threads
 from flyq.model.errors import BufferFull, FlyqError, TransactionAborted
 from flyq.sync.connection import Connection
 from flyq.sync.deadline import Waiter, seconds_left

@@ -19,8 +19,8 @@ from flyq.client.producer.origins import current_owner, send_for
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, as_sequence
-from flyq.host import threads
 from flyq.host.clock import SystemClock
+from flyq.host.concurrency import threads
 from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
 from flyq.model.limits import MIB
 from flyq.records.builder import check_timestamp, record_size

@@ -12,10 +12,10 @@ from flyq.client.handler_batches import BatchDeserializer
 from flyq.client.handlers.child import Channel, ChildOutput, ChildServer
 from flyq.client.serialization import RecordDeserializer, RecordSerializer
 from flyq.client.tracing.attempts import AttemptSpans
-from flyq.host.hangup import treat_hangup_as_sigterm
-from flyq.host.signals import SignalHandler
-from flyq.host.standard_streams import configure_output_encoding, write_lines_at_once
-from flyq.host.threads import new_event_loop
+from flyq.host.concurrency.threads import new_event_loop
+from flyq.host.console.hangup import treat_hangup_as_sigterm
+from flyq.host.console.signals import SignalHandler
+from flyq.host.console.standard_streams import configure_output_encoding, write_lines_at_once
 from flyq.model.errors import FlyqError
 from flyq.worker.application import Application, load_application, load_failure_logger
 from flyq.worker.options import WorkerOptions, log

@@ -24,10 +24,10 @@ from flyq.client.handlers.run import HUNG
 from flyq.client.handlers.settings import RunSettings, Supervision, TimeLimit
 from flyq.host.children.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.clock import boot_time
-from flyq.host.daemon_executor import DaemonExecutor
-from flyq.host.hangup import has_terminal, treat_hangup_as_sigterm
-from flyq.host.signals import SignalHandler
-from flyq.host.standard_streams import flush_standard_streams
+from flyq.host.concurrency.daemon_executor import DaemonExecutor
+from flyq.host.console.hangup import has_terminal, treat_hangup_as_sigterm
+from flyq.host.console.signals import SignalHandler
+from flyq.host.console.standard_streams import flush_standard_streams
 from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, UnknownTopic
 from flyq.model.limits import MAX_DECOMPRESSED_BYTES
 from flyq.program.exit_codes import FAILED, OK, UNREACHABLE, exit_code_of

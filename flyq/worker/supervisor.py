@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from flyq.host.children.process_group import describe_exit, reap_orphans
 from flyq.host.clock import boot_time
-from flyq.host.hangup import before_fatal_hangup
+from flyq.host.console.hangup import before_fatal_hangup
 from flyq.model.errors import FlyqError
 from flyq.program.exit_codes import FAILED, OK, exit_code_of
 from flyq.worker.options import WorkerOptions, log

@@ -1,4 +1,4 @@
-"""Background loops start through `flyq.host.tasks.start_loop`, so that their failures are reported."""
+"""Background loops start through `flyq.host.concurrency.tasks.start_loop`, so that their failures are reported."""
 
 import ast
 
@@ -30,11 +30,11 @@ SUPERVISED = {
     "client/group/passes.py: _confirm_all",
     "client/group/passes.py: _run_pass",
     "client/producer/final_flush.py: flush",
-    "host/tasks.py: _supervise",
+    "host/concurrency/tasks.py: _supervise",
     "outbox/api.py: relay.run",
     "outbox/relay.py: _repeat",
     "replica/maintenance/housekeeping.py: _drain",
-    "replica/maintenance/tiering.py: _verifier.confirm",
+    "replica/tiering/driver.py: _verifier.confirm",
 }
 """Loops that belong to one call or command, which awaits the result or reports the error."""
 
@@ -79,7 +79,7 @@ def test_no_loop_runs_in_a_bare_task(modules):
         for name in bare_loops(module.tree, all_loops)
     }
     bare = sorted(found - SUPERVISED)
-    assert not bare, "start these with flyq.host.tasks.start_loop:\n" + "\n".join(bare)
+    assert not bare, "start these with flyq.host.concurrency.tasks.start_loop:\n" + "\n".join(bare)
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from functools import partial
 
 import flyq
 from flyq.model.errors import FlyqError
-from flyq.replica.liveness.delay_comparison import LATE_SECONDS
+from flyq.replica.demotion.delay_comparison import LATE_SECONDS
 from tests.chaos import shaping
 from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.outages import choose_broker, injected

@@ -19,7 +19,7 @@ from flyq.metadata.commands.group_commands import CreateOffsetsTopic, SpreadCoor
 from flyq.model.feature_levels import COORDINATORS_LEVEL
 from flyq.model.ids import TopicPartition
 from flyq.model.racks import choose_voters
-from flyq.model.survival import Layout, Partition
+from flyq.model.reports.survival import Layout, Partition
 from flyq.telemetry.metrics import single_snapshot
 from tests.support.metadata.cluster import MetadataCluster
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 
-from flyq.host.standard_streams import configure_output_encoding, occupy_standard_streams
+from flyq.host.console.standard_streams import configure_output_encoding, occupy_standard_streams
 from flyq.model.errors import FlyqError
 from kafka_tools.catalog import PROVIDED
 from kafka_tools.errors import ToolError, Unsupported

@@ -9,9 +9,9 @@ from flyq.app.kubernetes.pod import Pod, Release, ordinal_of
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.feature_levels import RACK_VOTERS_LEVEL
 from flyq.model.racks import Racks, choose_voters
+from flyq.model.reports.survival import Layout
 from flyq.model.slow_broker import needs_demoted
-from flyq.model.survival import Layout
-from flyq.replica.liveness.planned_stops import partitions_needing
+from flyq.replica.demotion.planned_stops import partitions_needing
 
 
 def replicas_behind(image: MetadataImage, broker_id: int) -> int:

@@ -14,7 +14,7 @@ import msgspec
 from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.broker.cluster.peer_dispatcher import CallResponse
 from flyq.host.clock import Clock
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import FlyqError

@@ -32,7 +32,7 @@ from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.broker.cluster.registrar import BrokerRegistrar
 from flyq.broker.cluster.slow_broker_monitor import SlowBrokerMonitor
 from flyq.broker.cluster.voter_check import VoterCheck
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
 from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import MetadataImage
@@ -44,9 +44,9 @@ from flyq.raft.journal_format import RESTORE_ADVICE
 from flyq.raft.machine_types import RaftConfig
 from flyq.raft.node import ClusterNode
 from flyq.replica.core.lease import Lease
+from flyq.replica.demotion.delay_report import Suspension
 from flyq.replica.driver import FrameSender, ReplicationDriver
 from flyq.replica.liveness.connectivity import Connectivity
-from flyq.replica.liveness.delay_report import Suspension
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format

@@ -23,9 +23,9 @@ from flyq.raft.interfaces import Applied, Consensus
 from flyq.raft.standalone import StandaloneNode
 from flyq.raft.store.store import mark_standalone
 from flyq.replica.core.lease import Lease
+from flyq.replica.demotion.delay_report import Suspension
 from flyq.replica.driver import FrameSender
 from flyq.replica.liveness.connectivity import Connectivity
-from flyq.replica.liveness.delay_report import Suspension
 from flyq.replica.liveness.disk_state import DiskWaits
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from flyq.host.clock import Clock
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.raft.node import ClusterNode

@@ -14,7 +14,7 @@ import msgspec
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.cluster.peer_dispatcher import CallResponse
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.controller.levels import level_command
 from flyq.metadata.image.image import MetadataImage

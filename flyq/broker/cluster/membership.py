@@ -16,8 +16,8 @@ from typing import Any, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.host.clock import Clock
+from flyq.host.concurrency.tasks import reporting_failures
 from flyq.host.filesystem import Buffer
-from flyq.host.tasks import reporting_failures
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor

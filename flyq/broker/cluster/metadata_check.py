@@ -18,8 +18,8 @@ import msgspec
 
 from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.host.clock import Clock
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.filesystem import Buffer, FileSystem, write_durably
-from flyq.host.tasks import start_loop
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.metadata.snapshot.checksum import ImageChecksum

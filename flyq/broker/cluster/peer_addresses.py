@@ -14,8 +14,8 @@ from typing import Annotated, Protocol
 import msgspec
 
 from flyq.broker.cluster.cluster_consensus import Calls
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.filesystem import Buffer
-from flyq.host.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerId, RegisterBroker, decode_command
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.model import cbor

@@ -18,7 +18,7 @@ from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.broker.cluster.control_plane import ControlPlaneContext
 from flyq.broker.cluster.peer_dispatcher import CallResponse
 from flyq.host.clock import process_time
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, InvalidRequest
@@ -26,9 +26,7 @@ from flyq.model.feature_levels import DEMOTION_LEVEL
 from flyq.model.slow_broker import CANCELLED
 from flyq.raft.node import ClusterNode
 from flyq.replica.core.state import ReplicationState
-from flyq.replica.driver import ReplicationDriver
-from flyq.replica.liveness.connectivity import Connectivity
-from flyq.replica.liveness.delay_report import (
+from flyq.replica.demotion.delay_report import (
     REPORT_SECONDS,
     DelayReport,
     DelayReporter,
@@ -36,10 +34,12 @@ from flyq.replica.liveness.delay_report import (
     Usage,
     timer_seconds,
 )
-from flyq.replica.liveness.demoter import Demoter
-from flyq.replica.liveness.planned_stops import PlannedStops, awaited_brokers
-from flyq.replica.liveness.slow_broker import SlowBrokerDetector
-from flyq.replica.liveness.suspensions import Suspensions
+from flyq.replica.demotion.demoter import Demoter
+from flyq.replica.demotion.detector import SlowBrokerDetector
+from flyq.replica.demotion.planned_stops import PlannedStops, awaited_brokers
+from flyq.replica.demotion.suspensions import Suspensions
+from flyq.replica.driver import ReplicationDriver
+from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.created_since_0_9 import is_created_since_0_9, mark_created_since_0_9
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 
 from flyq.groups.recent import Recent
-from flyq.model.departures import reason_text
 from flyq.model.messages.departures import Departure
 from flyq.model.names import group_text
+from flyq.model.reports.departures import reason_text
 from flyq.model.token_bucket import TokenBucket
 
 _log = logging.getLogger("flyq.broker")

@@ -22,7 +22,7 @@ from flyq.groups.handover import Handover
 from flyq.groups.members import Moment, Output, Propose, Token, Wait
 from flyq.groups.unused import should_keep_unused_groups
 from flyq.host.clock import Clock
-from flyq.host.tasks import reporting_failures
+from flyq.host.concurrency.tasks import reporting_failures
 from flyq.metadata.commands.commands import Command, encode_command
 from flyq.metadata.commands.group_commands import JoinGroup, SetClassicGroup
 from flyq.metadata.controller.levels import level_command, try_command

@@ -15,8 +15,8 @@ from functools import partial
 from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.broker.groups.offsets_partition import OffsetsPartition
 from flyq.groups.offsets_log import Step, batch_of, merged, next_step, rebuilt_batches
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.fair_turns import rest
-from flyq.host.tasks import start_loop
 from flyq.metadata.image.delta import GroupsDelta
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
 from flyq.metadata.image.group_image import OffsetsPartition as State

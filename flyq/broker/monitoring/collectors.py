@@ -21,7 +21,7 @@ from flyq.model.errors import (
 )
 from flyq.model.messages.broker import CertificateInfo
 from flyq.model.racks import brokers_by_rack
-from flyq.model.survival import Layout, Partition
+from flyq.model.reports.survival import Layout, Partition
 from flyq.net.registry import ConnectionRegistry
 from flyq.replica.manager import PartitionManager
 from flyq.telemetry.exposition import Snapshot

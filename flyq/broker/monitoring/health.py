@@ -14,9 +14,9 @@ from typing import NamedTuple
 import msgspec
 
 from flyq.model import reasons
-from flyq.model.disk_health import disk_reasons
 from flyq.model.messages.broker import NoticeInfo
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.disk_health import disk_reasons
+from flyq.model.reports.limits import abbreviate
 from flyq.model.units import format_size
 
 _MAX_LISTED = 20

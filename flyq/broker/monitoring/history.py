@@ -10,17 +10,17 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from operator import add
 
-from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
-from flyq.broker.monitoring.lag import TREND_PAUSE_SECONDS, GroupLag, GroupPartition
-from flyq.broker.monitoring.lag_row import Lag
+from flyq.broker.monitoring.groups.dead_letters import DeadLetterMonitor
+from flyq.broker.monitoring.groups.lag import TREND_PAUSE_SECONDS, GroupLag, GroupPartition
+from flyq.broker.monitoring.groups.lag_row import Lag
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
-from flyq.host.pacing import Paced
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.pacing import Paced
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import FlyqError
-from flyq.model.lag_rows import LagTotal
-from flyq.model.lag_rules import Usage
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, SampleInfo
+from flyq.model.reports.lag_rows import LagTotal
+from flyq.model.reports.lag_rules import Usage
 from flyq.model.request import Reply, ServiceRequest
 from flyq.telemetry.metrics import Metrics
 

@@ -9,12 +9,12 @@ from functools import partial
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.collectors import BrokerCollector
-from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
-from flyq.broker.monitoring.group_metrics import GroupMetrics
-from flyq.broker.monitoring.group_usage import RetiredGroupsFile
+from flyq.broker.monitoring.groups.dead_letters import DeadLetterMonitor
+from flyq.broker.monitoring.groups.lag import GroupLag
+from flyq.broker.monitoring.groups.metrics import GroupMetrics
+from flyq.broker.monitoring.groups.missed_records import MissedRecords
+from flyq.broker.monitoring.groups.usage import RetiredGroupsFile
 from flyq.broker.monitoring.health import HealthFacts
-from flyq.broker.monitoring.lag import GroupLag
-from flyq.broker.monitoring.missed_records import MissedRecords
 from flyq.broker.monitoring.partition_collectors import PartitionCollector
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.transactions import transaction_snapshots

@@ -15,8 +15,8 @@ from typing import Any, TypeAlias
 from flyq.broker.monitoring.health import PluginProblems
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.coordinator import GroupCoordinator
-from flyq.host.pacing import Paced
-from flyq.host.tasks import WINDOW_SECONDS, start_loop
+from flyq.host.concurrency.pacing import Paced
+from flyq.host.concurrency.tasks import WINDOW_SECONDS, start_loop
 from flyq.model.errors import InvalidConfig
 from flyq.model.plugin_status import FAILURE, PluginFailure, PluginStatus
 from flyq.model.registry import Registry

@@ -13,7 +13,7 @@ from flyq.broker.monitoring.slow_clients import SlowClientEvictor
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host import process
 from flyq.host.clock import stopwatch
-from flyq.host.tasks import reporting_failures
+from flyq.host.concurrency.tasks import reporting_failures
 from flyq.net.registry import ConnectionRegistry
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.telemetry.exposition import Snapshot

@@ -11,7 +11,7 @@ from flyq.metadata.image.delta import Delta, PartitionChange, delta_between
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.model.messages.history import EventInfo
-from flyq.model.report_limits import MAX_LISTED_NAMES, abbreviate
+from flyq.model.reports.limits import MAX_LISTED_NAMES, abbreviate
 from flyq.net.registry import NamedApi
 from flyq.protocol import apis
 

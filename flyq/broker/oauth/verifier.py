@@ -8,8 +8,8 @@ from functools import partial
 
 from flyq.broker.oauth.download import download_keys, open_session
 from flyq.broker.oauth.keys import ProviderKeys
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.filesystem import FileSystem
-from flyq.host.tasks import start_loop
 from flyq.security.authn.oauth import Provider, VerifiedToken, check_claims, select_provider
 from flyq.security.authn.signatures import parse_token
 

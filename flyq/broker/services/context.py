@@ -24,7 +24,7 @@ from flyq.model.messages.remote import VerifyRemoteLogResponse
 from flyq.model.request import Peer
 from flyq.net.client_table import ClientTable
 from flyq.raft.interfaces import Consensus
-from flyq.replica.liveness.delay_report import Suspension
+from flyq.replica.demotion.delay_report import Suspension
 from flyq.replica.maintenance.compactor import Compactor
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.security.validation.isolation import Isolation

@@ -10,7 +10,7 @@ from functools import partial
 from flyq.broker.transactions.proposer import TransactionProposer
 from flyq.broker.transactions.timeouts import EXPIRY_INTERVAL_SECONDS, TransactionTimeouts
 from flyq.host.clock import Clock
-from flyq.host.tasks import reporting_failures
+from flyq.host.concurrency.tasks import reporting_failures
 from flyq.metadata.commands.transaction_commands import OperationResult, TimeOutTransaction
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record

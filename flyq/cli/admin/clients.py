@@ -9,8 +9,8 @@ import click
 
 from flyq.cli.common.options import format_option, wide_option, with_admin
 from flyq.cli.common.output import Column, emit, note, short_seconds, to_dict
-from flyq.model.client_list import omissions
 from flyq.model.messages.clients import DEFAULT_LIMIT, MAX_LIMIT, ClientInfo, ClientTraffic
+from flyq.model.reports.client_list import omissions
 from flyq.model.units import format_size
 from flyq.program.exit_codes import EXIT_CODES, OK, PARTLY_FAILED
 

@@ -11,7 +11,7 @@ from flyq.cli.common.options import dry_run_option, format_option, usage_errors,
 from flyq.cli.common.output import JSON, emit_json, note
 from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_NODE_ID
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.limits import abbreviate
 from flyq.model.slow_broker import needs_demoted, suspension_text
 from flyq.model.units import parse_duration_ms
 from flyq.program.exit_codes import EXIT_CODES

@@ -11,7 +11,7 @@ from flyq.cli.state.voters import RAISE_REPLICATION
 from flyq.model.errors import FlyqError
 from flyq.model.listeners import CLIENT
 from flyq.model.racks import Racks, choose_voters
-from flyq.model.survival import Layout
+from flyq.model.reports.survival import Layout
 
 if TYPE_CHECKING:
     from flyq.app.offline.config_file import ConfigFile

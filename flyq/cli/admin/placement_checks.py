@@ -12,7 +12,7 @@ from flyq.cli.state.hosts import hosts_as_racks, registered_hosts
 from flyq.cli.state.placement import group_warnings, leader_warnings, loss_warnings
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
-from flyq.model.survival import Layout, partitions_of
+from flyq.model.reports.survival import Layout, partitions_of
 
 if TYPE_CHECKING:
     from flyq.client.admin.admin import Admin

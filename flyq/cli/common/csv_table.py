@@ -13,7 +13,7 @@ from itertools import islice, zip_longest
 from flyq.cli.common.output import note
 from flyq.cli.common.terminal import escaped
 from flyq.model.errors import UsageError
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.limits import abbreviate
 
 _DELIMITERS = ",;\t|"
 _MAX_TITLE_ROWS = 20

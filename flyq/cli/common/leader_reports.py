@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.model.dead_letters import merge_waiting
 from flyq.model.errors import FlyqError
-from flyq.model.group_reports import GroupReports
 from flyq.model.messages.history import (
     DescribeHistoryRequest,
     DescribeHistoryResponse,
@@ -15,6 +14,7 @@ from flyq.model.messages.history import (
     GroupTrend,
     WaitingDeadLetters,
 )
+from flyq.model.reports.group_reports import GroupReports
 from flyq.protocol import apis
 
 if TYPE_CHECKING:

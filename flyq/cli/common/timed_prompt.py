@@ -11,7 +11,7 @@ import click
 from flyq.cli.common.options import exit_declined, interruptible
 from flyq.cli.common.output import note
 from flyq.host.clock import SystemClock
-from flyq.host.terminal_input import read_line, wait_for_input
+from flyq.host.console.terminal_input import read_line, wait_for_input
 
 ANSWER_SECONDS = 30.0
 _ANSWERS = {b"y": True, b"yes": True, b"n": False, b"no": False}

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from flyq.cli.common.offset_spec import From, OffsetSpec
-from flyq.host.hangup import treat_hangup_as_sigterm
+from flyq.host.console.hangup import treat_hangup_as_sigterm
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.ids import TopicPartition
 

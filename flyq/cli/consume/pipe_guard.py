@@ -7,7 +7,7 @@ import sys
 
 from flyq.cli.common.file_errors import STANDARD_OUTPUT, naming_file
 from flyq.cli.common.output import note
-from flyq.host import pipes
+from flyq.host.console import pipes
 
 _READER_START_SECONDS = 15.0
 """Longer than `flyq produce` takes to give up on connecting. Some programs read a pipe only after its writer exits."""

@@ -9,7 +9,7 @@ from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
 from flyq.cli.doctor.probes import Cause, Probe
 from flyq.cli.state.reachability import is_alive, is_down, unreachable_text
 from flyq.model import reasons as codes
-from flyq.model.client_problems import CONNECTION_ADVICE
+from flyq.model.reports.client_problems import CONNECTION_ADVICE
 
 _ADVERTISE = "set its listen.advertise to an address that clients can reach"
 _CHECK_BINDING = "check what it listens on with flyq config check, on its machine"

@@ -14,8 +14,8 @@ from flyq.cli.state.hosts import hosts_as_racks, registered_hosts
 from flyq.cli.state.voters import RAISE_REPLICATION
 from flyq.model import reasons as codes
 from flyq.model.messages.cluster import DescribeClusterResponse
-from flyq.model.report_limits import abbreviate
-from flyq.model.survival import USUAL_REPLICATION_FACTOR, Impact, Layout, Partition
+from flyq.model.reports.limits import abbreviate
+from flyq.model.reports.survival import USUAL_REPLICATION_FACTOR, Impact, Layout, Partition
 
 
 def each_broker(facts: Facts) -> Iterator[Finding]:

@@ -15,11 +15,11 @@ from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
 from flyq.cli.doctor.probes import Probe
 from flyq.cli.state.reachability import is_alive, unreachable_text
 from flyq.model import reasons as codes
-from flyq.model.disk_health import disk_reasons
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.listeners import KAFKA, listener_protocols
 from flyq.model.messages.broker import DescribeBrokerResponse, LatencyInfo
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.disk_health import disk_reasons
+from flyq.model.reports.limits import abbreviate
 from flyq.model.slow_broker import slow_broker_notices, suspension_text
 from flyq.model.units import format_size
 

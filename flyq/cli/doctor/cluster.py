@@ -15,11 +15,11 @@ from flyq.cli.state.voters import current_voters, even_voters_warning
 from flyq.cli.state.waiting import waiting_text
 from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting
-from flyq.model.group_lag import QUEUE_LIMIT_TEXT, is_lagging
 from flyq.model.messages.core import TopicDescription
-from flyq.model.report_limits import Priority, abbreviate, group_priority
-from flyq.model.retention_notice import retention_notice
-from flyq.model.survival import USUAL_REPLICATION_FACTOR
+from flyq.model.reports.group_lag import QUEUE_LIMIT_TEXT, is_lagging
+from flyq.model.reports.limits import Priority, abbreviate, group_priority
+from flyq.model.reports.retention_notice import retention_notice
+from flyq.model.reports.survival import USUAL_REPLICATION_FACTOR
 
 MAX_RAFT_LAG = 10_000
 """Tolerated lag in Raft entries; a healthy follower is only a few behind."""

@@ -8,7 +8,7 @@ from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
 from flyq.model import reasons as codes
 from flyq.model.messages.broker import OAuthInfo
-from flyq.model.report_limits import MAX_LISTED_USERS, abbreviate
+from flyq.model.reports.limits import MAX_LISTED_USERS, abbreviate
 
 _ADVICE = "give all brokers the same [oauth] sections, and restart those that change"
 

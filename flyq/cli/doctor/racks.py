@@ -9,8 +9,8 @@ from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
 from flyq.cli.doctor.survival import layout_of
 from flyq.cli.state.hosts import RACK_PER_HOST, hosts_as_racks, registered_hosts
 from flyq.model.reasons import RACK_PLACEMENT
-from flyq.model.report_limits import abbreviate
-from flyq.model.survival import USUAL_REPLICATION_FACTOR, Layout
+from flyq.model.reports.limits import abbreviate
+from flyq.model.reports.survival import USUAL_REPLICATION_FACTOR, Layout
 
 _PREPOSITIONS = {"rack": "in", "host": "on"}
 _REBALANCE = "run flyq admin cluster rebalance"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.state.voters import current_voters
-from flyq.model.survival import Layout, partitions_of
+from flyq.model.reports.survival import Layout, partitions_of
 
 
 def layout_of(facts: Facts) -> Layout:

@@ -12,8 +12,8 @@ from flyq.cli.doctor.finding import ERROR, OK, WARNING, Finding
 from flyq.model import reasons as codes
 from flyq.model.limits import MAX_TRANSACTIONAL_IDS
 from flyq.model.messages.transaction import TransactionInfo
-from flyq.model.report_limits import abbreviate
-from flyq.model.transaction_health import has_late_markers, is_open_too_long
+from flyq.model.reports.limits import abbreviate
+from flyq.model.reports.transaction_health import has_late_markers, is_open_too_long
 
 MAX_LISTED = 5
 """For each problem, this many of the oldest transactions get a finding of their own. The rest share one finding."""

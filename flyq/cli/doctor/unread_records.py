@@ -8,12 +8,12 @@ from flyq.cli.common.group_names import id_text
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, Finding
 from flyq.model import reasons as codes
-from flyq.model.group_lag import is_lagging
-from flyq.model.group_reports import retention_fields
-from flyq.model.lag_rules import MAX_NOTICES, is_election, partition_notices, stopped_notice
 from flyq.model.messages.history import GroupPartitionReport
-from flyq.model.report_limits import abbreviate
-from flyq.model.retention_notice import group_notices
+from flyq.model.reports.group_lag import is_lagging
+from flyq.model.reports.group_reports import retention_fields
+from flyq.model.reports.lag_rules import MAX_NOTICES, is_election, partition_notices, stopped_notice
+from flyq.model.reports.limits import abbreviate
+from flyq.model.reports.retention_notice import group_notices
 
 _RAISE = "raise retention.ms and retention.bytes with flyq admin topics alter"
 _FINDINGS = {

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from flyq.cli.state.snapshot import ClusterSnapshot
-from flyq.model.group_lag import JOB_STATES
-from flyq.model.lag_rows import LagTotal, PartitionLag
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.names import group_text
+from flyq.model.reports.group_lag import JOB_STATES
+from flyq.model.reports.lag_rows import LagTotal, PartitionLag
 from flyq.telemetry.catalogue import GAUGE, METRICS, Metric
 from flyq.telemetry.metrics import Snapshot, gauge_snapshot
 from flyq.version import __version__

@@ -12,9 +12,10 @@ from flyq.cli.common.results import error_document, error_of
 from flyq.client.admin.lag import LagReader
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UnknownGroup
-from flyq.model.group_lag import queue_fields
-from flyq.model.group_reports import GroupReports, retention_fields, unknown_field
-from flyq.model.lag_rows import (
+from flyq.model.messages.offset import GroupInfo, MemberInfo
+from flyq.model.reports.group_lag import queue_fields
+from flyq.model.reports.group_reports import GroupReports, retention_fields, unknown_field
+from flyq.model.reports.lag_rows import (
     LagTotal,
     Measured,
     PartitionLag,
@@ -23,7 +24,6 @@ from flyq.model.lag_rows import (
     uncommitted_offsets,
     unscheduled_offsets,
 )
-from flyq.model.messages.offset import GroupInfo, MemberInfo
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient

@@ -15,8 +15,8 @@ from flyq.cli.common.topic_names import select_topics
 from flyq.host.clock import SystemClock
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError, RequestTimedOut
-from flyq.model.group_reports import GroupReports
-from flyq.model.report_limits import Priority, group_priority
+from flyq.model.reports.group_reports import GroupReports
+from flyq.model.reports.limits import Priority, group_priority
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient

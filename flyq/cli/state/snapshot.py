@@ -14,9 +14,16 @@ from flyq.cli.state.sample import MAX_GROUPS, Sample, SampleRequest, take_sample
 from flyq.client.admin.lag import LagCache, LagReader
 from flyq.host.children.name_pattern import NamePattern
 from flyq.model.errors import UsageError
-from flyq.model.lag_rows import OffsetKey, OffsetLag, PartitionLag, committed_offsets, counted_lags, partition_lags
 from flyq.model.messages.offset import GroupInfo
-from flyq.model.report_limits import Priority, group_priority
+from flyq.model.reports.lag_rows import (
+    OffsetKey,
+    OffsetLag,
+    PartitionLag,
+    committed_offsets,
+    counted_lags,
+    partition_lags,
+)
+from flyq.model.reports.limits import Priority, group_priority
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient

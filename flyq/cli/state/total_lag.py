@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 from flyq.client.admin.lag import LagReader
 from flyq.model.errors import FlyqError
-from flyq.model.group_reports import uncommitted_partitions
-from flyq.model.lag_rows import LagTotal, OffsetKey, OffsetLag, committed_offsets, counted_lags, partition_lags
+from flyq.model.reports.group_reports import uncommitted_partitions
+from flyq.model.reports.lag_rows import LagTotal, OffsetKey, OffsetLag, committed_offsets, counted_lags, partition_lags
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient

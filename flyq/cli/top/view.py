@@ -7,12 +7,12 @@ from typing import Any, NamedTuple
 
 from flyq.cli.common.group_names import id_text
 from flyq.cli.state.sample import Sample
-from flyq.model.group_lag import jobs_field
-from flyq.model.group_reports import unknown_field
-from flyq.model.lag_rows import LagTotal, counted_lags, partition_lags
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.messages.core import LogInfo
-from flyq.model.report_limits import fair_share
+from flyq.model.reports.group_lag import jobs_field
+from flyq.model.reports.group_reports import unknown_field
+from flyq.model.reports.lag_rows import LagTotal, counted_lags, partition_lags
+from flyq.model.reports.limits import fair_share
 
 THROUGHPUT, TROUBLE, NAME = "throughput", "trouble", "name"
 SORTS = (THROUGHPUT, TROUBLE, NAME)

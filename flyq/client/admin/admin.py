@@ -40,7 +40,6 @@ from flyq.client.options import (
 )
 from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes, reads_uncommitted
-from flyq.model.client_list import ClientList, merge_clients, request_for
 from flyq.model.errors import (
     ConfigError,
     FlyqError,
@@ -56,7 +55,8 @@ from flyq.model.messages import transaction as t
 from flyq.model.messages.departures import Departure
 from flyq.model.messages.log_level import AlterLogLevelRequest
 from flyq.model.messages.remote import GiveUpRemoteStoreRequest
-from flyq.model.queue_jobs import QueueJobs
+from flyq.model.reports.client_list import ClientList, merge_clients, request_for
+from flyq.model.reports.queue_jobs import QueueJobs
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 
@@ -1720,8 +1720,8 @@ class Admin:
             GroupHasMembers: A group whose offsets would be restored has members, unless they wait at a standby.
         """
         from flyq.client.backup import operations
-        from flyq.client.backup.plan import RestoreOptions
-        from flyq.client.backup.store_manifest import StoreOptions
+        from flyq.client.backup.from_store.manifest import StoreOptions
+        from flyq.client.backup.restoring.plan import RestoreOptions
 
         options = RestoreOptions(
             topics=None if topics is None else list(topic_names([topics])),

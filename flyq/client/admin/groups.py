@@ -20,15 +20,15 @@ from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable, OffsetOutOfRange, UsageError, error_from_code
-from flyq.model.group_reports import GroupReports, uncommitted_partitions
 from flyq.model.ids import TopicPartition
-from flyq.model.lag_rows import OffsetLag, committed_offsets, partition_lags
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import AT_LATEST, PartitionRef, Result
 from flyq.model.messages.history import DescribeHistoryRequest
 from flyq.model.messages.share import DescribeJobsResponse, PartitionJobs
-from flyq.model.queue_jobs import QueueJobs, jobs_request, merge_jobs
+from flyq.model.reports.group_reports import GroupReports, uncommitted_partitions
+from flyq.model.reports.lag_rows import OffsetLag, committed_offsets, partition_lags
+from flyq.model.reports.queue_jobs import QueueJobs, jobs_request, merge_jobs
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q
 

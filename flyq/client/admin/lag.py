@@ -13,8 +13,8 @@ from flyq.client.cluster.leaders import list_offsets
 from flyq.client.consumer.lag import measure_lag
 from flyq.model.errors import FlyqError, RequestTimedOut
 from flyq.model.ids import TopicPartition
-from flyq.model.lag_rows import LogRanges, Measured, OffsetKey, OffsetLag
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST
+from flyq.model.reports.lag_rows import LogRanges, Measured, OffsetKey, OffsetLag
 
 _MAX_CONCURRENT_REQUESTS = 4
 _MAX_PROBES = 8

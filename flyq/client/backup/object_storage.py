@@ -17,7 +17,7 @@ from obstore.store import from_url
 from flyq.client.backup.storage import LOCK, Entry, NewFile, request_each
 from flyq.host.clock import boot_time
 from flyq.host.filesystem import Buffer
-from flyq.host.store_errors import http_status, is_connect_failure, is_transient, panic_summary, summary
+from flyq.host.remote_store.store_errors import http_status, is_connect_failure, is_transient, panic_summary, summary
 from flyq.model.errors import StorageFailed
 from flyq.model.limits import MIB
 

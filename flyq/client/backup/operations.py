@@ -11,15 +11,15 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 
 from flyq.client.backup import catalog
-from flyq.client.backup.create import BackupRun
+from flyq.client.backup.creating.create import BackupRun
 from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.fallback import fallback_advice
+from flyq.client.backup.from_store.manifest import StoreOptions
 from flyq.client.backup.info import BackupInfo
-from flyq.client.backup.plan import RestoreOptions
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore_steps import Choice, Reporter, damage_error, open_restore, store_request
+from flyq.client.backup.restoring.fallback import fallback_advice
+from flyq.client.backup.restoring.plan import RestoreOptions
+from flyq.client.backup.restoring.steps import Choice, Reporter, damage_error, open_restore, store_request
 from flyq.client.backup.retention import Retention
-from flyq.client.backup.store_manifest import StoreOptions
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
 from flyq.host.clock import SystemClock

@@ -29,7 +29,7 @@ from flyq.client.event_loop import check_loop
 from flyq.client.events import Notifier
 from flyq.client.retry import Backoff
 from flyq.client.settings import ClientSettings
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import (
     BrokerUnreachable,
     ClientClosed,

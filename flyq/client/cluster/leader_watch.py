@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from flyq.client.cluster.metadata import MetadataCache
 from flyq.client.retry import Backoff
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import (
     BrokerShuttingDown,
     BrokerUnreachable,

@@ -22,7 +22,7 @@ from flyq.client.cluster.connection import Connection, Connector
 from flyq.client.credentials.login import Login as Login
 from flyq.client.credentials.tokens import StoredToken, TokenSource, bearer_message, checked_token
 from flyq.host.clock import boot_time
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import AuthenticationFailed, ConnectionLost, FlyqError, RequestTimedOut
 from flyq.model.messages.authenticate import OAUTHBEARER, SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.net.advice import PYTHON, Advice

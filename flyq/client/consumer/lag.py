@@ -20,12 +20,12 @@ from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_err
 from flyq.client.consumer.decode import check, to_records
 from flyq.host.clock import SystemClock
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, OffsetOutOfRange, UnsupportedCodec
-from flyq.model.group_lag import LagSearch, lag_seconds
 from flyq.model.ids import TopicPartition
-from flyq.model.lag_rows import OffsetLag as OffsetLag
 from flyq.model.limits import MIB
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResponse, FetchResult
 from flyq.model.messages.history import JobCounts
+from flyq.model.reports.group_lag import LagSearch, lag_seconds
+from flyq.model.reports.lag_rows import OffsetLag as OffsetLag
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_positions
 from flyq.client.consumer.fetch_state import FetchEntry, FetchState, PartitionState, Reset
-from flyq.host.tasks import report_failure, start_loop
+from flyq.host.concurrency.tasks import report_failure, start_loop
 from flyq.model.errors import (
     FlyqError,
     OffsetOutOfRange,

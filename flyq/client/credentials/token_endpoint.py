@@ -16,10 +16,10 @@ import msgspec
 
 from flyq.client.credentials.tokens import token_problem, unavailable
 from flyq.host.clock import boot_time
-from flyq.host.daemon_executor import DaemonExecutor
+from flyq.host.concurrency.daemon_executor import DaemonExecutor
+from flyq.host.concurrency.shared_call import SharedCall
+from flyq.host.concurrency.threads import new_event_loop
 from flyq.host.reloading import Reloading
-from flyq.host.shared_call import SharedCall
-from flyq.host.threads import new_event_loop
 from flyq.model.errors import AuthenticationFailed, FlyqError
 from flyq.model.masking import MASK
 from flyq.model.names import terminal_text

@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Protocol, TypeAlias
 
+from flyq.host.concurrency.shared_call import SharedCall
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.reloading import Reloading
-from flyq.host.shared_call import SharedCall
 from flyq.model.errors import AuthenticationFailed, BrokerUnreachable, ConfigError, UsageError
 from flyq.model.inputs.text import decode_text
 from flyq.model.limits import MIB

@@ -21,7 +21,7 @@ from flyq.client.handlers.call import Call
 from flyq.client.handlers.failure import describe
 from flyq.client.handlers.sends import TrackedSends, Unconfirmed, close_stored
 from flyq.host import accelerator
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import CommitFailed, DeliveryFailed, FlyqError
 
 if TYPE_CHECKING or accelerator.ENABLED:

@@ -15,8 +15,8 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier
 from flyq.client.group.member import FindCoordinator, Send
 from flyq.client.group.membership import Membership
-from flyq.host.tasks import start_loop
-from flyq.host.threads import loop_thread, new_event_loop
+from flyq.host.concurrency.tasks import start_loop
+from flyq.host.concurrency.threads import loop_thread, new_event_loop
 from flyq.model.errors import (
     BrokerUnreachable,
     FlyqError,

@@ -35,7 +35,7 @@ from flyq.client.group.membership import (
 )
 from flyq.client.group.offsets import fetch_committed, set_position, store_start_offsets
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import FlyqError, ListenerFailed
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import AT_EARLIEST

@@ -28,7 +28,7 @@ from flyq.client.group.offsets import (
 )
 from flyq.client.group.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, RequestTimedOut, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS

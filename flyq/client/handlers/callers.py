@@ -25,7 +25,7 @@ from flyq.client.records import AnyRecord
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
-from flyq.host.standard_streams import flush_standard_streams
+from flyq.host.console.standard_streams import flush_standard_streams
 from flyq.model.errors import UsageError
 
 _SERIES_SECONDS = 0.01

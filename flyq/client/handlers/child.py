@@ -32,7 +32,7 @@ from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer, RecordSerializer
 from flyq.client.tracing.attempts import AttemptSpans
-from flyq.host.standard_streams import flush_standard_streams
+from flyq.host.console.standard_streams import flush_standard_streams
 from flyq.model.errors import ClientForked, InvalidRecord, UsageError
 from flyq.records.builder import check_timestamp
 from flyq.records.message import Message

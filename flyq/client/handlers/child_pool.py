@@ -22,8 +22,8 @@ from flyq.client.handlers.remote_producer import ProducerServer, Request
 from flyq.client.records import ConsumerRecord
 from flyq.host.children.process_group import ProcessGroup, describe_exit, reap_orphans
 from flyq.host.clock import boot_time
+from flyq.host.concurrency.tasks import start_loop
 from flyq.host.process import resident_bytes
-from flyq.host.tasks import start_loop
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.units import format_size
 

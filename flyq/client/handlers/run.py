@@ -29,9 +29,9 @@ from flyq.client.producer.misuse import stop_current_run
 from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
-from flyq.host.signals import SignalHandler
-from flyq.host.tasks import start_loop
-from flyq.host.threads import in_loop_thread
+from flyq.host.concurrency.tasks import start_loop
+from flyq.host.concurrency.threads import in_loop_thread
+from flyq.host.console.signals import SignalHandler
 from flyq.model.errors import ClientClosed, FlyqError, HandlerFailed, UsageError
 
 T = TypeVar("T")

@@ -23,7 +23,7 @@ from flyq.client.periodic.state import CLOCK_TOLERANCE_MS, FUTURE_TICK, State, a
 from flyq.client.periodic.store import StateWriter, create_topic, read_states
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.host.clock import SystemClock
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import FlyqError, InvalidRecord, NotAuthorized, RecordTooLarge, TransactionAborted, UnknownTopic
 from flyq.model.ids import TopicPartition
 

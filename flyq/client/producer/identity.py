@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.sequences import Identity, Sequencer
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import ClientClosed, FlyqError, OutcomeUnknown
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol import apis

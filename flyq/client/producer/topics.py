@@ -16,7 +16,7 @@ from flyq.client.partitioner import DEFAULT_PARTITIONER, PARTITIONERS, Partition
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.queues import TopicQueues
-from flyq.host.tasks import reporting_failures
+from flyq.host.concurrency.tasks import reporting_failures
 from flyq.model.errors import DeliveryTimeout, FlyqError, UsageError
 
 _EVICTION_THRESHOLD = 1000

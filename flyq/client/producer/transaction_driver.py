@@ -11,7 +11,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.producer.sequences import Identity
 from flyq.client.producer.transaction_state import TransactionState, is_temporary
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import (
     ClientClosed,
     FlyqError,

@@ -17,7 +17,7 @@ from flyq.client.producer.columns import size_of
 from flyq.client.producer.origins import Origin
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
 from flyq.records.builder import check_timestamp
 from flyq.records.message import Message, copy_headers

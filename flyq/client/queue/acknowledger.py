@@ -18,7 +18,7 @@ from flyq.client.queue.ranges import merge, split_refused
 from flyq.client.queue.routes import Routes
 from flyq.client.queue.shared import Shared, is_fatal
 from flyq.host.clock import boot_time
-from flyq.host.tasks import reporting_failures
+from flyq.host.concurrency.tasks import reporting_failures
 from flyq.model.errors import FlyqError, InvalidRecordState, RequestTimedOut, UnknownTopic, error_from_code
 from flyq.model.messages.share import (
     ACCEPT,

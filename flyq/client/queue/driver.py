@@ -16,7 +16,7 @@ from flyq.client.queue.routes import Routes
 from flyq.client.queue.shared import Shared
 from flyq.client.settings import ConsumerSettings
 from flyq.host.clock import boot_time
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 
 _IDLE_SECONDS = 0.5
 _BUSY_SECONDS = 0.005

@@ -12,7 +12,7 @@ from flyq.client.events import EventKind, Notifier
 from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.queue.retentions import Retentions
 from flyq.client.queue.shared_jobs import SharedJobs
-from flyq.host.tasks import report_failure
+from flyq.host.concurrency.tasks import report_failure
 from flyq.model import errors
 from flyq.model.errors import FlyqError
 

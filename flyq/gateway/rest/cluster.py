@@ -16,16 +16,16 @@ from flyq.gateway.rest.groups import LaggingGroups, RestGroups
 from flyq.gateway.rest.transactions import RestTransactions
 from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting, merge_waiting
-from flyq.model.disk_health import disk_reasons
 from flyq.model.errors import FlyqError
-from flyq.model.group_lag import GROUP_LATE_SECONDS, QUEUE_LIMIT_TEXT
-from flyq.model.lag_rules import MAX_NOTICES
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
 from flyq.model.reasons import runbook
-from flyq.model.report_limits import Priority, fair_share, group_priority
-from flyq.model.retention_notice import missed_notice, retention_notice
+from flyq.model.reports.disk_health import disk_reasons
+from flyq.model.reports.group_lag import GROUP_LATE_SECONDS, QUEUE_LIMIT_TEXT
+from flyq.model.reports.lag_rules import MAX_NOTICES
+from flyq.model.reports.limits import Priority, fair_share, group_priority
+from flyq.model.reports.retention_notice import missed_notice, retention_notice
 from flyq.model.slow_broker import slow_broker_notices
 from flyq.protocol import apis
 

@@ -14,7 +14,7 @@ from flyq.gateway.responses import json_response
 from flyq.gateway.rest.letter_list import ListedLetter, newest_waiting, summarize
 from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
-from flyq.host.client_queue import ClientQueue
+from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled
 from flyq.model.errors import error_from_code
 from flyq.model.limits import KIB, MIB

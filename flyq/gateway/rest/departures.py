@@ -7,10 +7,10 @@ from typing import Any
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher
-from flyq.model.departures import departure_document
 from flyq.model.errors import FlyqError, UnknownApi, error_from_code
 from flyq.model.messages.departures import DescribeDeparturesRequest
 from flyq.model.messages.offset import DescribeGroupsRequest
+from flyq.model.reports.departures import departure_document
 from flyq.protocol import apis
 
 

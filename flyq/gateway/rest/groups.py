@@ -21,15 +21,21 @@ from flyq.gateway.responses import json_response
 from flyq.gateway.rest.departures import departures_document
 from flyq.gateway.rest.lag_lookups import LagLookups
 from flyq.gateway.upgrade import peer_of
-from flyq.host.client_queue import ClientQueue
+from flyq.host.concurrency.client_queue import ClientQueue
+from flyq.host.concurrency.pacing import Paced
 from flyq.host.filesystem import Buffer
-from flyq.host.pacing import Paced
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError, InvalidRequest, error_from_code
-from flyq.model.group_lag import queue_fields
-from flyq.model.group_reports import GroupReports, retention_fields, uncommitted_partitions, unknown_field
 from flyq.model.ids import TopicPartition
-from flyq.model.lag_rows import (
+from flyq.model.limits import MAX_GROUP_ID, MAX_PARTITIONS_PER_REQUEST
+from flyq.model.messages import core as m
+from flyq.model.messages import history as h
+from flyq.model.messages import offset as o
+from flyq.model.messages.share import MAX_LISTED_JOBS, PartitionJobs
+from flyq.model.names import group_text, member_text
+from flyq.model.reports.group_lag import queue_fields
+from flyq.model.reports.group_reports import GroupReports, retention_fields, uncommitted_partitions, unknown_field
+from flyq.model.reports.lag_rows import (
     LagTotal,
     PartitionLag,
     committed_offsets,
@@ -37,14 +43,8 @@ from flyq.model.lag_rows import (
     partition_lags,
     unscheduled_offsets,
 )
-from flyq.model.lag_rules import is_election, partition_notices, stopped_notice
-from flyq.model.limits import MAX_GROUP_ID, MAX_PARTITIONS_PER_REQUEST
-from flyq.model.messages import core as m
-from flyq.model.messages import history as h
-from flyq.model.messages import offset as o
-from flyq.model.messages.share import MAX_LISTED_JOBS, PartitionJobs
-from flyq.model.names import group_text, member_text
-from flyq.model.queue_jobs import jobs_document, jobs_request, merge_jobs
+from flyq.model.reports.lag_rules import is_election, partition_notices, stopped_notice
+from flyq.model.reports.queue_jobs import jobs_document, jobs_request, merge_jobs
 from flyq.protocol import apis
 from flyq.records.job_labels import add_labels, label_request
 

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 
 from aiohttp import web
 
-from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
+from flyq.broker.monitoring.groups.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, NotAvailable, OffsetOutOfRange, error_from_code
-from flyq.model.group_lag import LagSearch
-from flyq.model.lag_rows import LogRanges, OffsetKey, OffsetLag
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
+from flyq.model.reports.group_lag import LagSearch
+from flyq.model.reports.lag_rows import LogRanges, OffsetKey, OffsetLag
 from flyq.protocol import apis
 from flyq.records.decoding.slices import find_first_timestamp
 from flyq.records.header import ALL_FORMATS

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.dead_letters import FailureHeaders, Settled
-from flyq.model.group_lag import age_seconds
 from flyq.model.limits import MAX_GROUP_ID, MIB
 from flyq.model.names import group_text
 from flyq.model.queues.job_names import job_name
+from flyq.model.reports.group_lag import age_seconds
 from flyq.records.decoding.slices import open_slices
 from flyq.records.header import check_batch, iter_headers
 from flyq.records.message import StoredRecord

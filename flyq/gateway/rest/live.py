@@ -21,7 +21,7 @@ from flyq.gateway.query import check_names
 from flyq.gateway.quotas import metered
 from flyq.gateway.responses import error_response
 from flyq.gateway.upgrade import session_of
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest
 from flyq.model.limits import KIB, MIB
 from flyq.model.security import Credential, Session

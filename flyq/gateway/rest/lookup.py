@@ -15,7 +15,7 @@ from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import format_record, json_size
 from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
-from flyq.host.client_queue import ClientQueue
+from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidRequest
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB

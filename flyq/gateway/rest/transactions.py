@@ -17,7 +17,12 @@ from flyq.model.errors import FlyqError, InvalidRequest, error_from_code
 from flyq.model.limits import MAX_TRANSACTIONAL_ID
 from flyq.model.messages import transaction as t
 from flyq.model.names import group_text
-from flyq.model.transaction_health import LONG_OPEN_SECONDS, MARKER_LATE_SECONDS, has_late_markers, is_open_too_long
+from flyq.model.reports.transaction_health import (
+    LONG_OPEN_SECONDS,
+    MARKER_LATE_SECONDS,
+    has_late_markers,
+    is_open_too_long,
+)
 from flyq.protocol import apis
 
 HEALTH_SECONDS = 2.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Container, Sequence
 
-from flyq.host.pacing import Paced
+from flyq.host.concurrency.pacing import Paced
 from flyq.kafka.api import api
 from flyq.kafka.codec import NO_UUID
 from flyq.kafka.errors import Code, kafka_code

@@ -20,8 +20,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from flyq.host.concurrency.tasks import reporting_failures, start_loop
 from flyq.host.filesystem import Buffer
-from flyq.host.tasks import reporting_failures, start_loop
 from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.limits import MAX_UNAUTHENTICATED_PEERS
 from flyq.net.dial import dial

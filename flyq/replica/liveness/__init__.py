@@ -2,5 +2,5 @@
 
 `preferred.py` restores the balance of leaders. A controller with failing links to several running brokers transfers its
 role instead of fencing them (`controller_links.py`), as does one that reaches fewer brokers than another voter
-(`link_survey.py`). `slow_broker.py` finds a broker that is much slower than the others.
+(`link_survey.py`).
 """

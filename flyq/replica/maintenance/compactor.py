@@ -17,8 +17,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple, ParamSpec, TypeVar
 
-from flyq.host.pacing import Paced
-from flyq.host.tasks import report_failure, start_loop
+from flyq.host.concurrency.pacing import Paced
+from flyq.host.concurrency.tasks import report_failure, start_loop
 from flyq.model.errors import BrokerShuttingDown, CorruptLog, FlyqError, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB

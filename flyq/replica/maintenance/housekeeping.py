@@ -8,7 +8,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 
-from flyq.host.tasks import report_failure
+from flyq.host.concurrency.tasks import report_failure
 from flyq.model.errors import FlyqError, StorageFailed, StorageFull
 from flyq.replica.context import MAINTENANCE_THREADS, ReplicaContext
 from flyq.replica.partition import Partition

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
+from flyq.host.concurrency.pacing import Paced
+from flyq.host.concurrency.tasks import report_failure, start_loop
 from flyq.host.filesystem import FileSystem
-from flyq.host.pacing import Paced
-from flyq.host.tasks import report_failure, start_loop
 from flyq.model.errors import CorruptLog, FlyqError, LogClosed
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import index_fields

@@ -9,8 +9,8 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from functools import partial
 from typing import TypeVar
 
-from flyq.host.client_queue import ClientQueue
 from flyq.host.clock import Clock
+from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import BrokerBusy, BrokerShuttingDown, LogClosed, StorageFailed

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple, ParamSpec, TypeVar
 
+from flyq.host.concurrency.tasks import report_failure
 from flyq.host.filesystem import FileSystem
-from flyq.host.tasks import report_failure
 from flyq.model.errors import CorruptLog, CorruptState, FlyqError, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from typing import Any
 
-from flyq.host.pacing import Paced
-from flyq.host.tasks import report_failure
+from flyq.host.concurrency.pacing import Paced
+from flyq.host.concurrency.tasks import report_failure
 from flyq.model.errors import CorruptLog, FlyqError, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.units import format_size

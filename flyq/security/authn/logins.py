@@ -20,7 +20,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from flyq.host.client_queue import ClientQueue
+from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, InvalidName, NotReady
 from flyq.model.limits import MAX_KEY_WAIT_MS, MAX_KEY_WAITERS, MAX_PASSWORD_WAIT_MS, MAX_USER_NAME, MAX_USERS
 from flyq.model.masking import MASK, mask

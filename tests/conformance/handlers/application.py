@@ -24,7 +24,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import flyq
-from flyq.host.daemon_executor import DaemonExecutor
+from flyq.host.concurrency.daemon_executor import DaemonExecutor
 
 ATTEMPTS = 2
 OUTAGE_TIMEOUT_MS = 50

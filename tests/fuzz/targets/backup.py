@@ -8,7 +8,7 @@ from pathlib import Path
 from flyq.cli.admin.backup import _parse_age
 from flyq.client.backup.location import storage_url
 from flyq.client.backup.manifest import decode_manifest
-from flyq.client.backup.plan import RestoreOptions, RestorePlan
+from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
 from flyq.model.messages.backup import ClusterMetadata
 from tests.fuzz.target import Target
 

@@ -21,7 +21,7 @@ from aiohttp import web
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
-from flyq.host.tasks import task_failures
+from flyq.host.concurrency.tasks import task_failures
 from flyq.model.messages import core as m
 from flyq.model.messages.lookup import SEARCH_COMPLETE, LookupResponse, LookupResult
 from flyq.model.security import ANONYMOUS, MIN_SCRAM_ITERATIONS, Acl, Operation, ResourceKind, SecurityView, Token, User

@@ -13,7 +13,8 @@ import pytest
 
 from flyq import errors
 from flyq.client.api import connect
-from flyq.client.backup import partition_copy, storage
+from flyq.client.backup import storage
+from flyq.client.backup.creating import partition_copy
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.manifest import encode_manifest
 from flyq.client.backup.remote import Remote

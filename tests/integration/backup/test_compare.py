@@ -5,8 +5,8 @@ import json
 import pytest
 
 from flyq.cli.state.backup_comparison import Comparison
+from flyq.client.backup.creating.partition_copy import PartitionCopy
 from flyq.client.backup.operations import opened
-from flyq.client.backup.partition_copy import PartitionCopy
 from tests.support.backup.backups import admin_command, broker, produce
 from tests.support.transactions.raw_transactions import transaction_writer
 

@@ -11,7 +11,7 @@ from flyq import errors
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.client.api import connect
-from flyq.client.backup.create import BackupRun
+from flyq.client.backup.creating.create import BackupRun
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.manifest import encode_manifest
 from flyq.client.backup.remote import Remote

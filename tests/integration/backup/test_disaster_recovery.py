@@ -13,7 +13,7 @@ from flyq import errors
 from flyq.cli.root import run
 from flyq.client.backup.manifest import decode_manifest, encode_manifest
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.restoring.execution import RestoreRun
 from tests.support.backup.backups import ORDERS, admin_command, broker, contents, produce
 
 pytestmark = pytest.mark.slow

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flyq import errors
-from flyq.client.backup import partition_copy
+from flyq.client.backup.creating import partition_copy
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.remote import Remote
 from tests.support.backup.backups import admin_command, broker, contents, produce

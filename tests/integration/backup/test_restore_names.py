@@ -12,9 +12,9 @@ from msgspec.structs import astuple
 
 from flyq import errors
 from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.restoring.execution import RestoreRun
+from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
 from flyq.client.cluster.leaders import request_leaders
 from flyq.model.messages.backup import RestoreTopicRequest
 from flyq.model.messages.core import NewTopic

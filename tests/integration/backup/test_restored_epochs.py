@@ -5,7 +5,7 @@ import pytest
 import flyq
 from flyq.app.config import BrokerSection
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore_steps import Reporter
+from flyq.client.backup.restoring.steps import Reporter
 from flyq.model.feature_levels import RESTORE_LEVEL, SKIP_EPOCHS_LEVEL
 from flyq.model.messages import offset as o
 from flyq.model.messages.producer import InitProducerIdRequest

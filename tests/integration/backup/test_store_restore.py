@@ -13,7 +13,8 @@ from flyq.client.backup.remote import Remote
 from flyq.model.errors import TopicExists, UsageError
 from flyq.model.remote_description import decode_description
 from flyq.protocol import apis
-from flyq.replica.maintenance import remote_descriptions, remote_removal
+from flyq.replica.tiering import descriptions as remote_descriptions
+from flyq.replica.tiering import removal as remote_removal
 from tests.support.backup.backups import broker, contents, produce
 from tests.support.brokers.evictions import evict, tiered_broker
 from tests.support.commands import ROOT, environment

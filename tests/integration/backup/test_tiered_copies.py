@@ -6,7 +6,7 @@ import pytest
 
 import flyq
 from flyq.model.errors import InvalidConfig
-from flyq.replica.maintenance import tiering
+from flyq.replica.tiering import driver as tiering
 from tests.support.backup.backups import contents, produce
 from tests.support.brokers.evictions import partitions_of, tiered_broker
 from tests.support.kafka.migration import Migration, migration

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from flyq import errors
-from flyq.client.backup import create, partition_copy
+from flyq.client.backup.creating import create, partition_copy
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.remote import Remote
 from flyq.model.messages import backup as b

@@ -12,9 +12,9 @@ import pytest
 import flyq
 from flyq import errors
 from flyq.broker.services.coordination import groups, withheld_offsets
-from flyq.client.backup import planning
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.restoring import survey as planning
+from flyq.client.backup.restoring.execution import RestoreRun
 from flyq.model.feature_levels import STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
 from tests.support.backup.applications import application, java_application
 from tests.support.backup.backups import ORDERS, produce

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from flyq.host.client_queue import ClientQueue
+from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
@@ -34,7 +34,7 @@ async def test_a_timestamp_search_is_dropped(rig, monkeypatch, search):
     topic_id = await rig.create("t")
     await rig.produce("t", b"a")
     searched, peers = [], []
-    monkeypatch.setattr("flyq.host.client_queue.MIN_DROP_WAIT_MS", 0)
+    monkeypatch.setattr("flyq.host.concurrency.client_queue.MIN_DROP_WAIT_MS", 0)
     monkeypatch.setattr(Log, "offset_for_timestamp", lambda log, at, *_: searched.append(at) or (0, at))
     (partition,) = rig.broker.core._partitions.partitions
     queue = partition._context.reads._scan_queues["t"] = ClientQueue("searches", max_wait_ms=LONG_MS)
@@ -51,7 +51,7 @@ async def test_a_timestamp_search_is_dropped(rig, monkeypatch, search):
 
 
 async def test_a_half_closed_client_gets_the_searches_that_wait_for_each_other(rig, monkeypatch):
-    monkeypatch.setattr("flyq.host.client_queue.MIN_DROP_WAIT_MS", LONG_MS)
+    monkeypatch.setattr("flyq.host.concurrency.client_queue.MIN_DROP_WAIT_MS", LONG_MS)
     topic_id = await rig.create("t", 8)
     for partition in range(8):
         await rig.produce("t", b"a", partition=partition)

@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 import flyq
-from flyq.broker.monitoring.group_usage import RetiredGroupsFile
+from flyq.broker.monitoring.groups.usage import RetiredGroupsFile
 from flyq.host.os_filesystem import OsFileSystem
 from tests.support.brokers.pages import page
 from tests.support.kafka.listener import kafka_broker
@@ -22,9 +22,9 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch):
     monkeypatch.setattr("flyq.broker.monitoring.history.TREND_MS", 50)
-    monkeypatch.setattr("flyq.broker.monitoring.lag.CACHE_SECONDS", 0)
+    monkeypatch.setattr("flyq.broker.monitoring.groups.lag.CACHE_SECONDS", 0)
     monkeypatch.setattr("flyq.groups.usage.RESTART_MS", 0)
-    monkeypatch.setattr("flyq.broker.monitoring.missed_records.COMMIT_WAIT_MS", 0)
+    monkeypatch.setattr("flyq.broker.monitoring.groups.missed_records.COMMIT_WAIT_MS", 0)
 
 
 async def problems(broker, code):

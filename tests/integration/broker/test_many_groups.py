@@ -35,7 +35,7 @@ async def client(rig: Any) -> Any:
 
 async def test_reports_keep_the_active_groups(rig: Any, client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.broker.services.admin.groups.PAGE_GROUPS", 3)
-    monkeypatch.setattr("flyq.broker.monitoring.lag.MAX_ROWS", 2)
+    monkeypatch.setattr("flyq.broker.monitoring.groups.lag.MAX_ROWS", 2)
     _, page = await rig.http("/v1/groups?lag=1&active_first=1")
     assert [(row["group"], row["lag"]) for row in page["groups"]] == [("running", 1), ("old-3", 6), ("old-2", None)]
     assert (page["more"], page["next_page"]) == (True, "")

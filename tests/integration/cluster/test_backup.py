@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.client.backup import partition_copy
+from flyq.client.backup.creating import partition_copy
 from flyq.client.backup.directory import BackupDirectory
 from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.ids import TopicPartition

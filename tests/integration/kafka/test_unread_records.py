@@ -89,7 +89,7 @@ async def test_lag_before_the_first_commit(tmp_path, protocol, reset, lag):
 
 
 async def test_a_total_stays_a_number_and_counts_the_unknown_partitions(tmp_path, monkeypatch):
-    monkeypatch.setattr("flyq.broker.monitoring.assumed_starts.LOOKUP_WAIT_MS", -1)
+    monkeypatch.setattr("flyq.broker.monitoring.groups.assumed_starts.LOOKUP_WAIT_MS", -1)
     async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
         await client.admin.create_topics({"t": {"num_partitions": 2}})
         await produce(client, 5)

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from flyq.model.retention_notice import NOTICE_RATIO
+from flyq.model.reports.retention_notice import NOTICE_RATIO
 from tests.support.programs.prometheus import RULES, Programs, rules, write_rule_tests
 
 pytestmark = pytest.mark.privileged

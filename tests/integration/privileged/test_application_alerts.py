@@ -17,7 +17,7 @@ import flyq
 from flyq.app.config import StorageSection
 from flyq.cli.root import run
 from flyq.host.ports import free_ports
-from flyq.model.group_lag import GROUP_LATE_SECONDS
+from flyq.model.reports.group_lag import GROUP_LATE_SECONDS
 from tests.compat.versions import CURRENT, RELEASES, shared_release
 from tests.support.applications.misleading_lag import AHEAD, FAULTY, HEALTHY, NEW, MisleadingApplications
 from tests.support.applications.monitored import NEW_POD, OLD_POD, Applications
@@ -133,7 +133,7 @@ async def wait_until_working(applications, client):
 
 @pytest.fixture
 async def site(prometheus, build_once, tmp_path, monkeypatch, capfd):
-    monkeypatch.setattr("flyq.model.group_lag.GROUP_LATE_SECONDS", LATE_SECONDS)
+    monkeypatch.setattr("flyq.model.reports.group_lag.GROUP_LATE_SECONDS", LATE_SECONDS)
     monkeypatch.setattr("flyq.broker.monitoring.history.TREND_MS", 20_000 // SPEED)
     monkeypatch.setattr("flyq.groups.usage.RESTART_MS", 45_000 // SPEED)
     versions = {"current": CURRENT, "released": shared_release(build_once, list(RELEASES)[-1])}

@@ -58,7 +58,7 @@ ONLY_WITH_APPLICATIONS = ("flyq_consumer_group_usage", "flyq-schedules-")
 ONLY_WITH_A_SLOW_BROKER = "flyq_cluster_broker_slow"
 """`tests/integration/cluster/test_slow_broker.py` checks the series."""
 ONLY_WITH_OLD_RECORDS = "flyq_consumer_group_catching_up"
-"""`tests/unit/broker/monitoring/test_applications.py` checks the series."""
+"""`tests/unit/broker/monitoring/groups/test_applications.py` checks the series."""
 ONLY_WITH_A_STORE = ("flyq_remote_failed_requests_total", 'flyq_health_problems{code="remote-store"}')
 """`tests/integration/cli/test_tiered.py` checks these series."""
 AT_WORK = ("RequestErrors", "PartitionErrors", "GroupWithoutMembers", "DeadLetters")

@@ -14,7 +14,7 @@ import pytest
 
 import flyq
 from flyq.app.broker import Broker
-from flyq.broker.monitoring import lag as group_lag
+from flyq.broker.monitoring.groups import lag as group_lag
 from flyq.broker.services.fetch import empty_batches
 from flyq.cli.state.sample import SampleRequest
 from flyq.cli.state.snapshot import ClusterPoller, compile_name_filter

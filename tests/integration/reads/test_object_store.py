@@ -11,8 +11,8 @@ import pytest
 from aiohttp import web
 
 from flyq.host.bulk_writes import BulkWriter
-from flyq.host.directory_store import DirectoryBackend
-from flyq.host.object_store import ObjectStore, StoreUnavailable, open_store
+from flyq.host.remote_store.directory_store import DirectoryBackend
+from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable, open_store
 from flyq.model.errors import UsageError
 from flyq.remote.marker import check_marker, write_marker
 from tests.support.backup.object_stores import BUCKET, READ_ONLY, cloud_environment, http_server, seaweedfs

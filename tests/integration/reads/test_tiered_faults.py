@@ -10,7 +10,7 @@ import threading
 import pytest
 
 import flyq
-from flyq.broker.monitoring import lag
+from flyq.broker.monitoring.groups import lag
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import list_offsets as kafka
 from flyq.model.errors import CorruptLog, NotAvailable, OffsetOutOfRange, UnsupportedVersion
@@ -231,7 +231,7 @@ async def test_both_starts_are_reported(rig):
 
 
 async def test_a_backup_has_the_history_and_stays_incremental(rig, monkeypatch, tmp_path):
-    monkeypatch.setattr("flyq.client.backup.partition_copy.FILE_BYTES", 1)
+    monkeypatch.setattr("flyq.client.backup.creating.partition_copy.FILE_BYTES", 1)
     for _ in range(10):
         await rig.cold.write(None, bytes(100_000))
     await evict(rig.broker, "cold")

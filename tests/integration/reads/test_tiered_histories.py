@@ -281,8 +281,8 @@ async def check_restore_from_store(world):
     "seed", [pytest.param(n, marks=pytest.mark.slow if n < 2 else pytest.mark.heavy) for n in range(10)]
 )
 async def test_every_reader_gets_the_same_result(tmp_path, monkeypatch, seed):
-    monkeypatch.setattr("flyq.broker.monitoring.lag.CACHE_SECONDS", 0)
-    monkeypatch.setattr("flyq.broker.monitoring.lag.MAX_REMOTE_READS", 1000)
+    monkeypatch.setattr("flyq.broker.monitoring.groups.lag.CACHE_SECONDS", 0)
+    monkeypatch.setattr("flyq.broker.monitoring.groups.lag.MAX_REMOTE_READS", 1000)
     world = World(tmp_path, rng := Random(f"{seed} {SEED}"))
     steps = {world.write: 30, world.finish: 18, world.upload: 10, world.evict: 5, world.delete: 2, world.restart: 2}
     async with world.stack:

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from flyq.host.concurrency.tasks import task_failures
 from flyq.host.filesystem import Buffer
-from flyq.host.tasks import task_failures
 from flyq.model.errors import BrokerBusy, BrokerUnreachable, ConfigError, FlyqError, OutcomeUnknown
 from flyq.model.limits import MAX_PAYLOAD, MAX_PEER_UNSENT
 from flyq.net.peer import tls as transport_tls

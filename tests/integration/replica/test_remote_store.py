@@ -19,7 +19,9 @@ from flyq.broker import tiered_storage
 from flyq.broker.monitoring import health
 from flyq.model.errors import CorruptLog, InvalidConfig, InvalidRequest
 from flyq.remote import checked_store
-from flyq.replica.maintenance import remote_removal, remote_verification, tiering
+from flyq.replica.tiering import driver as tiering
+from flyq.replica.tiering import removal as remote_removal
+from flyq.replica.tiering import verification as remote_verification
 from tests.support.backup.backups import contents, produce
 from tests.support.brokers.evictions import enable_tiering, evict, partitions_of, raise_local_start, upload
 from tests.support.commands import ROOT, environment

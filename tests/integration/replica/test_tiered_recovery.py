@@ -18,7 +18,7 @@ from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.remote.planner import would_reuse_offsets
 from flyq.replica.core import lost_markers
-from flyq.replica.maintenance import tiering
+from flyq.replica.tiering import driver as tiering
 from tests.support.backup.backups import back_up, contents, restore
 from tests.support.brokers.evictions import enable_tiering, evict, partitions_of, tiered_broker, upload
 from tests.support.kafka.batches import changed

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 import flyq
 from flyq.app.config import StorageSection
 from flyq.broker import tiered_storage
-from flyq.host.object_store import StoreUnavailable
+from flyq.host.remote_store.object_store import StoreUnavailable
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import configs as kafka
 from flyq.metadata.commands.remote_commands import AddRemoteObject
@@ -28,7 +28,9 @@ from flyq.model.errors import CorruptLog, InvalidConfig, NotReady, OutcomeUnknow
 from flyq.model.ids import TopicPartition
 from flyq.remote import checked_store
 from flyq.replica.context import ReplicaContext
-from flyq.replica.maintenance import remote_descriptions, remote_removal, tiering
+from flyq.replica.tiering import descriptions as remote_descriptions
+from flyq.replica.tiering import driver as tiering
+from flyq.replica.tiering import removal as remote_removal
 from tests.support.backup.backups import back_up, contents, restore
 from tests.support.brokers.disk_faults import manager_of
 from tests.support.commands import environment

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flyq.broker.monitoring import dead_letters as monitoring
+from flyq.broker.monitoring.groups import dead_letters as monitoring
 from flyq.cli.dead_letters.reading import scan
 from flyq.cli.dead_letters.settling import Settler
 from flyq.gateway.rest import dead_letters as rest

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow
 
 PRELUDE = """
 import asyncio, ctypes, os, queue, signal, subprocess, threading, time, warnings
-from flyq.host.signals import SignalHandler
+from flyq.host.console.signals import SignalHandler
 warnings.simplefilter("ignore", DeprecationWarning)
 libc = ctypes.PyDLL(None)  # its `fork` skips Python's hooks
 

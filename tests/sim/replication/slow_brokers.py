@@ -15,11 +15,11 @@ from typing import NamedTuple
 from flyq.metadata.commands.commands import CreateTopic, DemoteBroker, SetFeatureLevel
 from flyq.model.feature_levels import DEMOTION_LEVEL
 from flyq.raft.machine_types import TransferRequest
-from flyq.replica.liveness.delay_report import REPORT_SECONDS, DelayReporter, Usage
-from flyq.replica.liveness.demoter import Demoter
-from flyq.replica.liveness.planned_stops import PlannedStops
-from flyq.replica.liveness.slow_broker import SlowBrokerDetector
-from flyq.replica.liveness.suspensions import Suspensions
+from flyq.replica.demotion.delay_report import REPORT_SECONDS, DelayReporter, Usage
+from flyq.replica.demotion.demoter import Demoter
+from flyq.replica.demotion.detector import SlowBrokerDetector
+from flyq.replica.demotion.planned_stops import PlannedStops
+from flyq.replica.demotion.suspensions import Suspensions
 from tests.sim.replication.disks import RESERVE
 from tests.sim.replication.liveness import RECOVERY_SECONDS, Liveness
 from tests.sim.replication.network import PEER, PORTS

@@ -17,10 +17,10 @@ from flyq.model.slow_broker import needs_demoted
 from flyq.replica.core.isr import lasting_members, without_demoted
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.push import Pusher
-from flyq.replica.liveness.delay_comparison import Comparison
-from flyq.replica.liveness.delay_report import DelayReporter
-from flyq.replica.liveness.demoter import Demoter
-from flyq.replica.liveness.slow_broker import SlowBrokerDetector
+from flyq.replica.demotion.delay_comparison import Comparison
+from flyq.replica.demotion.delay_report import DelayReporter
+from flyq.replica.demotion.demoter import Demoter
+from flyq.replica.demotion.detector import SlowBrokerDetector
 from tests.sim.mutant_runner import Detection, run_mutants, search
 from tests.sim.replication import healing, slow_brokers
 from tests.support.mutation import FunctionEdit

@@ -43,7 +43,7 @@ from flyq.remote.upload import TooLittle
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.steps import MoveStart, Step
-from flyq.replica.maintenance.tiered_leader import TieredLeader
+from flyq.replica.tiering.leader import TieredLeader
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.faults import Faults
 from tests.sim.replication.ledger import Batch

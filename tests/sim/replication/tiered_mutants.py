@@ -14,7 +14,7 @@ from functools import partial
 from flyq.metadata.controller import remote_logs
 from flyq.remote import checked_store, planner, upload
 from flyq.replica.core.leader import Leader
-from flyq.replica.maintenance.tiered_leader import TieredLeader
+from flyq.replica.tiering.leader import TieredLeader
 from tests.sim.mutant_runner import Detection, run_mutants, search
 from tests.sim.replication.run import STEPS
 from tests.sim.replication.tiered import run_tiered

@@ -11,11 +11,11 @@ from pathlib import Path
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.client.api import Client, connect
-from flyq.client.backup.create import BackupRun
+from flyq.client.backup.creating.create import BackupRun
 from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.restoring.execution import RestoreRun
+from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.retention import Retention
 from flyq.client.cluster.leaders import raise_first_error, request_leaders
 from flyq.model.ids import TopicPartition

@@ -3,7 +3,7 @@
 import contextlib
 import types
 
-from flyq.host import tasks
+from flyq.host.concurrency import tasks
 
 
 class InjectedError(Exception):

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.ids import PartitionId
-from flyq.model.retention_notice import size_from
+from flyq.model.reports.retention_notice import size_from
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.readable import StoredBatches, StoredRead

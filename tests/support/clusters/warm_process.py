@@ -24,8 +24,9 @@ SHIM = Path(__file__).parent / "process_shim" / "sitecustomize.py"
 _CLONE_NEWNET = 0x40000000
 _FORKS = multiprocessing.get_context("forkserver")
 _LAZY_MODULES = (
-    "flyq.client.api", "flyq.client.group.consumer", "flyq.client.producer.producer", "flyq.host.standard_streams",
-    "flyq.raft.core.engine", "flyq.security.tls.certificates", "flyq.telemetry.logs", "uvloop",
+    "flyq.client.api", "flyq.client.group.consumer", "flyq.client.producer.producer",
+    "flyq.host.console.standard_streams", "flyq.raft.core.engine", "flyq.security.tls.certificates",
+    "flyq.telemetry.logs", "uvloop",
 )  # fmt: skip
 """Modules that brokers and group members import lazily. Importing them takes two thirds of the startup CPU time."""
 _FORKS.set_forkserver_preload(["flyq.cli.serve", "flyq.app.broker", "flyq.app.peers", *_LAZY_MODULES, __name__])

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.broker.monitoring.group_usage import RETIRED_GROUPS_FILE
+from flyq.broker.monitoring.groups.usage import RETIRED_GROUPS_FILE
 from flyq.broker.retention_defaults import RETENTION_DEFAULTS_FILE
 from flyq.cli import dev
 from flyq.cli.dev import LOCK, META_FILE, empty_data_directory

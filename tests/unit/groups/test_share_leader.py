@@ -11,11 +11,11 @@ from flyq.metadata.commands.commands import CreateTopic
 from flyq.metadata.commands.group_commands import OffsetReset, RemoveMember, ResetOffsets, SetGroup
 from flyq.metadata.image.group_configs import checked_group_configs
 from flyq.model import cbor, errors
-from flyq.model.group_lag import backlog
 from flyq.model.limits import MAX_SHARE_STATE_BYTES, MAX_UNFINISHED_RECORDS
 from flyq.model.messages.offset import ShareState
 from flyq.model.messages.share import REJECT, RELEASE, RENEW, RETURN, START, Acknowledgement, SessionLocks
 from flyq.model.queues.share_runs import MAX_DELIVERY_COUNT, Run, RunState, decode_runs, encode_runs
+from flyq.model.reports.group_lag import backlog
 from tests.support.groups.share_leader import GROUP, KEY, WORKER, Log, World, ranges
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flyq.host.object_store import ObjectStore, StoreUnavailable
+from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
 from flyq.model.errors import NotAvailable
 from flyq.model.messages.remote import MAX_FAULTS, MISSING
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_name

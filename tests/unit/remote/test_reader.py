@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flyq.host.object_store import ObjectStore
+from flyq.host.remote_store.object_store import ObjectStore
 from flyq.model.errors import CorruptLog, NotAvailable
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB

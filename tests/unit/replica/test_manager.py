@@ -443,7 +443,7 @@ async def test_a_replica_with_a_newer_epoch_is_quarantined(of_two: tuple[Cluster
 
 
 async def test_replicas_start_in_slices_between_which_their_topic_may_be_deleted(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("flyq.host.pacing.ITEMS_PER_TURN", 1)
+    monkeypatch.setattr("flyq.host.concurrency.pacing.ITEMS_PER_TURN", 1)
     cluster = Cluster(tmp_path)
     async with cluster.running() as manager:
         doomed, kept = cluster.create("doomed", 6), cluster.create("kept", 3)

@@ -15,8 +15,8 @@ from flyq.metadata.image.replay import replay
 from flyq.model.limits import MIB
 from flyq.model.remote_log import RemoteLog, RemoteObject
 from flyq.model.topic_config import FOREVER
-from flyq.replica.maintenance.tiering import Tiering
 from flyq.replica.retention import Retention
+from flyq.replica.tiering.driver import Tiering
 from flyq.storage.segment import retention as strategies
 from tests.support.replica.partitions import outcome, produce
 

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from flyq.host.bulk_writes import SliceSize
+from flyq.host.concurrency.time_slices import SLICE_SECONDS
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.time_slices import SLICE_SECONDS
 from flyq.model.ids import PartitionId
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.steps import ReadAhead, ReleaseReserve, Roll, Sync

@@ -27,7 +27,7 @@ from flyq.broker.native.forwarding.split import (
 from flyq.broker.services.fetch.handler import MAX_MIN_BYTES, MAX_WAIT_MS, SKIP_SLOW_WAIT_MS
 from flyq.broker.services.fetch.limits import partition_limit
 from flyq.broker.services.fetch.source import EXHAUSTED_THRESHOLD_BYTES
-from flyq.host.client_queue import ClientQueue
+from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import MAX_FETCH_BYTES, MIB

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 
-from flyq.model.client_list import traffic_rank
 from flyq.model.messages.clients import ClientFailure, ClientInfo, ClientThrottling, ClientTraffic, FailingClient
+from flyq.model.reports.client_list import traffic_rank
 from flyq.net.client_activity import KEPT_SECONDS, ClientActivity, Traffic
 from flyq.net.client_failures import FailureSeries
 

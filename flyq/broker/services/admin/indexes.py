@@ -8,7 +8,7 @@ from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.reads.lookup import indexed_field
 from flyq.broker.services.served_partitions import ServedPartition
-from flyq.host.pacing import Paced
+from flyq.host.concurrency.pacing import Paced
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import index_fields

@@ -9,7 +9,7 @@ from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.partition_health import FollowerProgress, Lags, partition_problems, reassignment_problems
-from flyq.host.pacing import Paced
+from flyq.host.concurrency.pacing import Paced
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, InvalidRequest
 from flyq.model.messages.cluster import (

@@ -10,7 +10,7 @@ from flyq.metadata.commands.remote_commands import DropRemoteLog
 from flyq.model.errors import InvalidRequest
 from flyq.model.ids import PartitionId
 from flyq.model.messages import remote as rm
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.limits import abbreviate
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.tiered_config import DELETE_ON_DISABLE, REMOTE_STORAGE, is_tiered
 

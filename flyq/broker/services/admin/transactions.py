@@ -12,7 +12,7 @@ from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
 from flyq.broker.transactions.activity import TransactionActivity
 from flyq.broker.transactions.decisions import check_producer
-from flyq.host.pacing import Paced, sorted_after
+from flyq.host.concurrency.pacing import Paced, sorted_after
 from flyq.metadata.commands.transaction_commands import AbortTransaction
 from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage

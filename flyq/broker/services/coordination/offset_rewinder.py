@@ -12,7 +12,7 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.broker.services.reads.divergence import divergence
 from flyq.broker.services.served_partitions import Partitions, ServedPartition
-from flyq.host.tasks import start_loop
+from flyq.host.concurrency.tasks import start_loop
 from flyq.metadata.commands.group_commands import Rewind, RewindOffsets
 from flyq.metadata.image.group_image import OffsetEntry, PartitionKey
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState

@@ -14,7 +14,7 @@ from flyq.model.errors import FlyqError, NotAuthorized, error_from_code
 from flyq.model.messages.core import TopicAlteration
 from flyq.model.messages.security import AlterAclsRequest
 from flyq.model.names import group_text
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.limits import abbreviate
 from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, ServiceResult
 from flyq.model.security import ANONYMOUS, Acl
 from flyq.security.audit.log import CHANGE, DENIED, Event

@@ -15,7 +15,7 @@ from flyq.broker.services.served_partitions import Partitions, ServedPartition
 from flyq.groups.members import Moment
 from flyq.groups.share.inputs import ShareKey
 from flyq.groups.share.leader import ShareLeader
-from flyq.host.tasks import report_failure
+from flyq.host.concurrency.tasks import report_failure
 from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import CheckpointShares, ShareStart
 from flyq.metadata.image.image import PartitionState

@@ -17,7 +17,7 @@ from flyq.broker.services.queues.record_cache import RecordCache
 from flyq.broker.services.queues.upkeep import DeadLetterWriter, Upkeep
 from flyq.broker.services.reads.converter import Converter
 from flyq.groups.share.partition import SharePartition
-from flyq.host.tasks import reporting_failures
+from flyq.host.concurrency.tasks import reporting_failures
 from flyq.metadata.commands.commands import AlterIsr, Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import GroupsChanged

@@ -29,7 +29,7 @@ from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, check_not_truncated, read_visible, visible_part
 from flyq.broker.services.served_partitions import Read
 from flyq.host import accelerator
-from flyq.host.client_queue import ClientQueue
+from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptLog, InvalidRequest
 from flyq.model.ids import PartitionId

@@ -16,7 +16,7 @@ from flyq.cli.admin.acls import literal_star_warnings
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
 from flyq.cli.admin.apply.managed import Entry
 from flyq.cli.common.typed_names import as_typed
-from flyq.client.backup.set_aside import is_kept_copy
+from flyq.client.backup.restoring.set_aside import is_kept_copy
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import UserChange
 from flyq.model.quota_subjects import split_subject

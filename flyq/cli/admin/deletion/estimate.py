@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.cli.common.group_names import id_text
 from flyq.model.limits import CLOCK_SKEW_MS
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.limits import abbreviate
 from flyq.model.retention_changes import Loss
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from flyq.cli.common.results import error_of
 from flyq.cli.common.timed_prompt import can_ask, confirm_or_continue
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import FlyqError, InvalidConfig, NotAuthorized
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.limits import abbreviate
 from flyq.model.retention_changes import RETENTION_KEYS, Loss, find_losses
 from flyq.model.tiered_config import REMOTE_STORAGE, requested_tiering
 from flyq.model.topic_config import RESTORE_INCOMPLETE, SHARE_DELAY_MS

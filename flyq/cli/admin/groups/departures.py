@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.output import Column
-from flyq.model.departures import departure_document, reason_text
 from flyq.model.errors import FlyqError, UnknownApi
 from flyq.model.inputs.times import format_time_ms
 from flyq.model.messages.departures import TIMEOUTS, Departure
+from flyq.model.reports.departures import departure_document, reason_text
 
 if TYPE_CHECKING:
     from flyq.client.admin.departures import Departures

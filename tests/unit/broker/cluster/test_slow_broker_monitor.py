@@ -7,7 +7,7 @@ import pytest
 from flyq.broker.cluster.slow_broker_monitor import SlowBrokerMonitor
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands.commands import DemoteBroker, MarkSlow
-from flyq.replica.liveness.slow_broker import SlowBroker
+from flyq.replica.demotion.detector import SlowBroker
 from flyq.storage.datadir.created_since_0_9 import mark_created_since_0_9
 from tests.support.clock import ManualClock
 from tests.support.metadata.cluster import MetadataCluster

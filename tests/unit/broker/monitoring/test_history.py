@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from flyq.broker.monitoring import history as history_module
+from flyq.broker.monitoring.groups.lag_row import Lag
 from flyq.broker.monitoring.history import MAX_TREND_POINTS, History, sum_trends
-from flyq.broker.monitoring.lag_row import Lag
 from flyq.broker.monitoring.recent_events import ADMIN, MAX_EVENTS_PER_KIND, RecentEvents
 from flyq.broker.monitoring.recent_metrics import Totals, quantile_us, read_totals, sample
 from flyq.broker.services.operations import OPERATIONS

@@ -88,7 +88,7 @@ async def test_busy_threads_delay_no_other_reader(
 async def test_a_waiting_conversion_is_dropped_if_its_client_has_left(
     handler: FetchHandler, partition: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flyq.host.client_queue.MIN_DROP_WAIT_MS", 0)
+    monkeypatch.setattr("flyq.host.concurrency.client_queue.MIN_DROP_WAIT_MS", 0)
     partition.append(batch(0, codec="zstd"))
     request = FetchRequest([FetchPartition(1, 0, 0, MIB)], 60_000)
     proceed = threading.Event()

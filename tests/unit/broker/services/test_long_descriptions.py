@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from flyq.broker.services.admin import indexes, partitions
-from flyq.host.pacing import ITEMS_PER_TURN
+from flyq.host.concurrency.pacing import ITEMS_PER_TURN
 from flyq.model.messages.cluster import DescribePartitionsRequest
 from flyq.model.messages.core import PartitionRef
 from flyq.model.messages.index import DescribeIndexesRequest

@@ -18,7 +18,6 @@ from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity
 from flyq.cli.doctor.probes import Probe
 from flyq.model import reasons as codes
-from flyq.model.lag_rows import PartitionLag
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
@@ -26,7 +25,8 @@ from flyq.model.messages.compaction import CompactionInfo
 from flyq.model.messages.index import IndexGap, IndexInfo
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reasons import CODES
-from flyq.model.report_limits import abbreviate
+from flyq.model.reports.lag_rows import PartitionLag
+from flyq.model.reports.limits import abbreviate
 from tests.support.cli.doctor import GIB, NOW, about, at, cluster, node, partition, successful_probe
 
 DAY = 86_400_000

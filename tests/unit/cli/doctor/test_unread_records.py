@@ -5,9 +5,9 @@ from __future__ import annotations
 from flyq.cli.doctor import cluster, unread_records
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, WARNING
-from flyq.model.lag_rows import PartitionLag
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.messages.offset import GroupListing
+from flyq.model.reports.lag_rows import PartitionLag
 
 
 def test_only_an_urgent_loss_is_an_error() -> None:

@@ -8,7 +8,6 @@ from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
 from flyq.cli.state.sample import Sample
 from flyq.cli.state.snapshot import ClusterSnapshot, compile_name_filter
 from flyq.model.errors import UsageError
-from flyq.model.lag_rows import PartitionLag
 from flyq.model.messages.cluster import (
     BrokerDescription,
     DescribeClusterResponse,
@@ -17,6 +16,7 @@ from flyq.model.messages.cluster import (
 )
 from flyq.model.messages.core import LogInfo
 from flyq.model.messages.offset import GroupListing
+from flyq.model.reports.lag_rows import PartitionLag
 from flyq.version import __version__
 
 

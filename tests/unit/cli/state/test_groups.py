@@ -9,10 +9,10 @@ from flyq.cli.state.groups import assigned_text, describe_group, ranges
 from flyq.client.admin.lag import split_requests
 from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import BrokerUnreachable, NotAuthorized
-from flyq.model.group_lag import lag_seconds
-from flyq.model.group_reports import GroupReports
 from flyq.model.messages.history import DescribeHistoryResponse, GroupPartitionReport
 from flyq.model.messages.offset import CommittedPartition, GroupInfo, MemberInfo
+from flyq.model.reports.group_lag import lag_seconds
+from flyq.model.reports.group_reports import GroupReports
 
 NAMES = {5: "orders", 6: "events"}
 

@@ -301,7 +301,7 @@ async def test_a_function_that_hangs_is_not_called_again():
 
 async def test_a_hung_call_is_replaced_after_ever_longer_times(monkeypatch):
     released, hanging, now = threading.Event(), threading.Semaphore(0), 0
-    monkeypatch.setattr("flyq.host.shared_call.boot_time", lambda: now)
+    monkeypatch.setattr("flyq.host.concurrency.shared_call.boot_time", lambda: now)
     source = CalledToken(lambda: "new" if now >= 89 else hanging.release() or (released.wait() and "late"))
     for now in (0, 30, 89):
         with pytest.raises(BrokerUnreachable, match="did not return"):

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from flyq.host.concurrency.pacing import ITEMS_PER_TURN
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.host.pacing import ITEMS_PER_TURN
 from flyq.replica.maintenance import indexer as indexer_module
 from flyq.replica.maintenance.indexer import Indexer
 from tests.support.replica.partitions import Bench, produce

@@ -312,7 +312,7 @@ def test_source_networks(remote: str, place: str) -> None:
 
 
 async def test_the_password_of_a_client_that_has_left_is_not_hashed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.host.client_queue.MIN_DROP_WAIT_MS", 0)
+    monkeypatch.setattr("flyq.host.concurrency.client_queue.MIN_DROP_WAIT_MS", 0)
     cluster, peers = Cluster(), [Peer(HERE) for _ in range(3)]
     async with cluster.logins._password_checks.turn(None):
         logins = [asyncio.create_task(cluster.logins.by_plain_password(peer, "anna", "pencil")) for peer in peers]

@@ -437,7 +437,7 @@ async def test_a_waiting_read_is_dropped_if_its_client_has_left(
     calls.hold = asyncio.Event()
     tasks = [cluster.fetch(1) for _ in range(READS_PER_LEADER + 1)]
     await turns()
-    monkeypatch.setattr("flyq.host.client_queue.MIN_DROP_WAIT_MS", 0)
+    monkeypatch.setattr("flyq.host.concurrency.client_queue.MIN_DROP_WAIT_MS", 0)
     monkeypatch.setattr(Peer, "has_left", lambda _: True)
     calls.hold.set()
     errors = [reply.message.partitions[0].error for reply in await asyncio.gather(*tasks)]

@@ -1,0 +1,120 @@
+"""Where a group started in the partitions that it is assigned, but in which it has not committed.
+
+A consumer does not send its `auto.offset.reset`. Each in-sync replica therefore notes where its log ended at the
+assignment: later records are unread under either policy. The leader also sees which end of the log the new owner looks
+up. Nothing is stored, and consumers never read these offsets.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+
+from flyq.broker.services.context import LogContext
+from flyq.groups.assigned import assigned_to
+from flyq.host.concurrency.pacing import Paced
+from flyq.metadata.image.group_image import NO_MEMBERS, GroupState, MemberState, PartitionKey
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import GroupsChanged, Record
+from flyq.model.errors import FlyqError
+from flyq.model.ids import PartitionId
+from flyq.model.request import Peer
+
+LOOKUP_WAIT_MS = 60_000
+"""A lookup that comes later after the assignment is not the one that sets the consumer's position."""
+SECOND_LOOKUP_MS = 2_000
+"""A client that looks up both ends within this time does not reveal its position."""
+
+
+@dataclass(slots=True)
+class AssumedStart:
+    """What is known about one group's start in one partition. `client` is the owner's client ID and host."""
+
+    assigned_end: int
+    member: bytes = b""
+    client: tuple[str, str] = ("", "")
+    until_ms: int = 0
+    target: int | None = None
+    looked_up: int | None = None
+
+    @property
+    def offset(self) -> int:
+        """The group's position, or an offset that is not below it."""
+        return self.assigned_end if self.looked_up is None else self.looked_up
+
+    def is_certain(self, log_start: int) -> bool:
+        """Whether the group needs no record before `offset`."""
+        return self.looked_up is not None or self.assigned_end <= log_start
+
+    def assign(self, member: MemberState, now_ms: int) -> None:
+        if member.member_id != self.member:
+            self.member, self.client = member.member_id, _client(member.client_id, member.host)
+            self.until_ms, self.target = now_ms + LOOKUP_WAIT_MS, None
+
+    def observe(self, peer: Peer, target: int, offset: int, now_ms: int) -> None:
+        if now_ms > self.until_ms or _client(peer.client_id, peer.remote) != self.client:
+            return
+        if self.target is None:
+            self.target, self.looked_up, self.until_ms = target, offset, now_ms + SECOND_LOOKUP_MS
+        elif target != self.target:
+            self.looked_up = None
+
+
+class AssumedStarts:
+    """The `AssumedStart` of each group in this broker's replicas."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+        self._starts: dict[PartitionKey, dict[bytes, AssumedStart]] = {}
+
+    def get(self, group_id: bytes, key: PartitionKey) -> AssumedStart | None:
+        """Return the start, which is noted now if it is new. Return None without a local in-sync replica."""
+        start = self._starts.get(key, {}).get(group_id)
+        if start is None:
+            state = self._context.image().partition(PartitionId(*key))
+            if state is not None and self._context.broker_id in state.isr:
+                with suppress(FlyqError):
+                    start = AssumedStart(self._context.partitions.local(PartitionId(*key)).log_end_offset)
+                    self._starts.setdefault(key, {})[group_id] = start
+        return start
+
+    def offsets_in(self, key: PartitionKey) -> dict[bytes, int]:
+        """Return the noted starts by group. A group may have committed since."""
+        return {group_id: start.offset for group_id, start in self._starts.get(key, {}).items()}
+
+    def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+        """Note the new assignments of a metadata change."""
+        for record in records or ():
+            if isinstance(record, GroupsChanged):
+                for group_id, group in record.groups:
+                    old = before.groups.partitions[record.partition].groups.get(group_id) if before.groups else None
+                    members = NO_MEMBERS if old is None else old.members
+                    if group is not None and group.members is not members and not group.share:
+                        self._assign(after, group_id, group, group.members.changed_keys(members))
+
+    def _assign(self, image: MetadataImage, group_id: bytes, group: GroupState, member_ids: set[bytes]) -> None:
+        now_ms = self._context.wall_ms()
+        for member in filter(None, map(group.members.get, member_ids)):
+            for key in assigned_to(image, group.classic, member):
+                if key not in group.offsets and (start := self.get(group_id, key)) is not None:
+                    start.assign(member, now_ms)
+
+    def offset_listed(self, partition: PartitionId, peer: Peer, target: int, offset: int) -> None:
+        """Note that a client has looked up the start or the end of a log."""
+        for start in self._starts.get(partition, {}).values():
+            start.observe(peer, target, offset, self._context.wall_ms())
+
+    async def prune(self) -> None:
+        """Forget the starts of deleted topics, and of groups that have committed or have no members."""
+        async for key in Paced(list(self._starts)):
+            image, starts = self._context.image(), self._starts[key]
+            for group_id in list(starts):
+                group = image.groups.group(group_id) if image.groups else None
+                if group is None or not len(group.members) or key in group.offsets:
+                    del starts[group_id]
+            if not starts or image.topic_by_id(key[0]) is None:
+                del self._starts[key]
+
+
+def _client(client_id: str, address: str) -> tuple[str, str]:
+    return client_id, address.rpartition(":")[0]  # each of a client's connections has another port

@@ -1,0 +1,156 @@
+"""Reads from a cluster what a `RestorePlan` needs, and checks that its brokers can restore the backup."""
+
+from __future__ import annotations
+
+from flyq.client.backup.disk_space import Addition, space_warnings
+from flyq.client.backup.manifest import Manifest
+from flyq.client.backup.remote import Remote, for_each
+from flyq.client.backup.restoring.opening import restart_advice, reuses_epochs
+from flyq.client.backup.restoring.parked_jobs import check_parking_support
+from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
+from flyq.client.backup.standby import LogBounds
+from flyq.client.backup.takeover import is_same_or_copy
+from flyq.model.errors import FlyqError, UnsupportedVersion, UsageError
+from flyq.model.feature_levels import REVOCATION_LEVEL, SKIP_EPOCHS_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
+from flyq.model.messages import backup as b
+from flyq.model.restored_epochs import PRODUCER_IDS_WARNING, reuse_warning
+from flyq.model.tiered_config import check_overrides
+from flyq.model.topic_config import FROZEN
+from flyq.protocol import apis
+
+_AFTER_ALL_OFFSETS = 2**63 - 1
+
+
+async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptions, now_ms: int) -> RestorePlan:
+    """Compare a backup with the cluster, without changing it. Raises `FlyqError`."""
+    cluster, unused = await remote.metadata(), set()
+    check_overrides(options.configs, has_store=remote.has_remote_store)
+    names = {options.rename.get(name, name) for name in options.topics or manifest.partitions}
+    is_original = (options.access or options.standby) and await _is_original(remote, cluster, manifest)
+    if options.standby:
+        _check_standby(remote, manifest, is_original)
+
+    async def check(topic: b.ExportedTopic) -> None:
+        try:
+            if await is_unused(remote, topic):
+                unused.add(topic.name)
+        except FlyqError:
+            if topic.name in names:  # any other topic counts as used
+                raise
+
+    if options.topics is None:
+        adds_defaults = manifest.metadata.configs.keys() - cluster.configs.keys()
+        candidates = (topic for topic in cluster.topics if topic.restored_from in ("", FROZEN))
+        await for_each((topic for topic in candidates if adds_defaults or topic.name in names), check)
+    logs = await _closed_logs(
+        remote, [topic for topic in cluster.topics if is_started(topic, manifest) and topic.name in names]
+    )
+    plan = RestorePlan(
+        manifest,
+        cluster,
+        options,
+        remote.principal,
+        now_ms,
+        unused,
+        closed_logs=logs,
+        is_original=is_original,
+        members_can_wait=remote.supported_level >= WAITING_CONSUMERS_LEVEL,
+    )
+    check_parking_support(remote, plan.additions.groups)
+    if plan.additions.has_revocations and remote.supported_level < REVOCATION_LEVEL:
+        raise UnsupportedVersion(
+            "the backup records deleted users, whose certificates stay revoked only with FlyQ 0.7 or later on every "
+            "broker; upgrade the cluster, or restore with --no-access"
+        )
+    if options.standby:  # they were planned only to report the problems of a failover in advance
+        plan.additions = b.ClusterMetadata(cluster.cluster_id)
+    if additions := _additions(plan, logs):
+        plan.warnings += space_warnings("restore", additions, await remote.usable_space())
+    if same_names := [topic.new.name for topic in plan.pending if topic.new.name not in options.rename.values()]:
+        if not plan.standby:
+            plan.restarts = restart_advice(
+                remote.risks, remote.supported_level, is_failover=plan.is_failover, has_gap=plan.offset_gap > 0
+            )
+            if _reuses_epochs(remote, cluster, plan, unused):
+                plan.warnings.append(reuse_warning(same_names))
+        is_later_run = plan.standby and any(topic.standby for topic in cluster.topics)
+        if remote.risks.producer_ids and not is_later_run and not await _is_original(remote, cluster, manifest):
+            plan.warnings.append(PRODUCER_IDS_WARNING)
+    return plan
+
+
+def _reuses_epochs(remote: Remote, cluster: b.ClusterMetadata, plan: RestorePlan, unused: set[str]) -> bool:
+    # A replaced topic that has records stays, under another name.
+    removed = [*plan.obsolete, *(topic for topic in plan.replaced if topic.name in unused)]
+    removed += (topic.discards for topic in plan.pending if topic.discards)
+    raises_level = plan.opening.raise_feature_level or plan.has_waiting_members
+    may_raise = raises_level and remote.supported_level >= SKIP_EPOCHS_LEVEL
+    return reuses_epochs(remote.risks, cluster, {topic.topic_id for topic in removed}, may_raise=may_raise)
+
+
+def _additions(plan: RestorePlan, logs: dict[str, list[LogBounds]]) -> list[Addition]:
+    additions = []
+    for topic in plan.pending:
+        # A standby topic that is copied again first frees about the space of the records that it has.
+        ends = dict(enumerate(log.end for log in (logs[topic.new.name] if topic.discards else topic.logs)))
+        for number, partition in enumerate(topic.partitions):
+            if size := partition.size_after(ends.get(number, 0)):
+                additions.append(Addition(size, topic.new.replication_factor))
+    return additions
+
+
+def is_started(topic: b.ExportedTopic, manifest: Manifest) -> bool:
+    """Whether a closed topic may have some of the backup's records, so that a restore needs only some files."""
+    return topic.standby or (topic.incomplete and topic.restored_from == manifest.backup_id)
+
+
+async def _is_original(remote: Remote, cluster: b.ClusterMetadata, manifest: Manifest) -> bool:
+    """Whether the backup is from the cluster's past. One that was rebuilt, or runs on older disks, has the same id."""
+    if cluster.cluster_id != manifest.metadata.cluster_id or remote.index < manifest.index:
+        return False
+    return is_same_or_copy(cluster, (), manifest) or is_same_or_copy(cluster, await remote.lineages(), manifest)
+
+
+def _check_standby(remote: Remote, manifest: Manifest, is_original: bool) -> None:
+    if is_original:
+        raise UsageError("a cluster cannot be its own standby; after a failover, stop the schedule of --standby")
+    if remote.supported_level < STANDBY_LEVEL:
+        raise UnsupportedVersion(f"--standby needs feature level {STANDBY_LEVEL}; upgrade the standby's brokers first")
+    if manifest.partitions.keys() - manifest.series.keys():
+        raise UnsupportedVersion(
+            f"a standby cannot follow backup {manifest.backup_id}, because FlyQ 0.7 or earlier wrote it; upgrade FlyQ "
+            "where `flyq admin backup create` runs, and create another backup"
+        )
+
+
+async def is_unused(remote: Remote, topic: b.ExportedTopic) -> bool:
+    """Whether the topic has never had a record. One that arrives later is kept by `SetAside`."""
+    for number in range(topic.partitions):
+        request = b.ExportRecordsRequest(topic.topic_id, number, max_bytes=1, cut=remote.index, frozen=topic.incomplete)
+        log, _ = await remote.call_leader(topic.name, apis.EXPORT_RECORDS, request)
+        if log.log_end_offset:
+            return False
+    return True
+
+
+async def closed_log_bounds(remote: Remote, name: str, topic_id: int, partition: int) -> LogBounds:
+    """Ask the leader of a partition that is closed to clients. Raises `FlyqError`."""
+    request = b.ExportRecordsRequest(topic_id, partition, _AFTER_ALL_OFFSETS, frozen=True)
+    log, _ = await remote.call_leader(name, apis.EXPORT_RECORDS, request)
+    return LogBounds(log.log_start_offset, log.log_end_offset)
+
+
+async def _closed_logs(remote: Remote, topics: list[b.ExportedTopic]) -> dict[str, list[LogBounds]]:
+    logs = {topic.name: [LogBounds(0, 0)] * topic.partitions for topic in topics}
+
+    async def read(topic: b.ExportedTopic, number: int) -> None:
+        if topic.standby:
+            logs[topic.name][number] = await closed_log_bounds(remote, topic.name, topic.topic_id, number)
+        else:  # only the end matters, and a restored ACL may deny reading
+            request = b.RestoreRecordsRequest(topic.topic_id, number)
+            response, _ = await remote.call_leader(topic.name, apis.RESTORE_RECORDS, request)
+            logs[topic.name][number] = LogBounds(0, response.next_offset)
+
+    partitions = ((topic, number) for topic in topics for number in range(topic.partitions))
+    await for_each(partitions, lambda item: read(*item), small=True)
+    return logs

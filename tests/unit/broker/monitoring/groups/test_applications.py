@@ -1,0 +1,308 @@
+"""Healthy applications get no finding, and failing ones are named: from a broker's samples to `doctor`'s output."""
+
+from collections import Counter
+from unittest.mock import AsyncMock
+
+import pytest
+
+from flyq.broker.monitoring.groups.lag import GroupLag
+from flyq.broker.monitoring.groups.metrics import GroupMetrics
+from flyq.broker.monitoring.history import TREND_MS, History
+from flyq.broker.monitoring.recent_events import RecentEvents
+from flyq.cli.doctor import cluster, unread_records
+from flyq.cli.doctor.facts import Facts
+from flyq.cli.doctor.finding import INFO, WARNING
+from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetEntry, OffsetsPartition
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.persistent_map import PersistentMap
+from flyq.metadata.image.records import GroupsChanged
+from flyq.model.dead_letters import DEAD_LETTER_GROUP
+from flyq.model.messages.history import GroupTrend, JobCounts
+from flyq.model.messages.offset import GroupListing, ShareState
+from flyq.model.reports.lag_rows import LagTotal, PartitionLag
+from flyq.model.topic_config import TopicConfig
+from flyq.records.builder import encode_batch, hole_batch
+from flyq.telemetry.metrics import Metrics
+
+DATED_AHEAD = "at a record that is dated after its arrival"
+HOUR = 3_600_000
+LATE_SAMPLES = 17
+"""They take just over five minutes from the first."""
+
+
+class Site:
+    """One broker, with the group `g` and the topic `orders`, of two partitions."""
+
+    group_id = b"g"
+
+    def __init__(self, world, make_partition):
+        self.now, self._world, self._make_partition, self.group = 100 * HOUR, world, make_partition, None
+        world.configure(wall_ms=lambda: self.now)
+        self.partitions = []
+        self.add_partitions(2)
+        self.restart()
+
+    def restart(self):
+        self.lag = GroupLag(self._world.logs)
+        self.lag.queue_outcomes = Counter()
+
+    def add_partitions(self, count):
+        self._world.add_topic("orders", 1, len(self.partitions) + count)
+        for _ in range(count):
+            self.partitions.append(self._make_partition(1, len(self.partitions)))
+        self._publish()
+
+    def _publish(self):
+        groups = PersistentMap([(self.group_id, self.group)] if self.group else [])
+        topics = dict(self._world.topics)
+        image = MetadataImage(
+            "c", index=9, topics_by_name=topics, topics_by_id={1: topics["orders"]},
+            groups=GroupsImage(99, (OffsetsPartition(0, 1, 1, groups=groups),)),
+        )  # fmt: skip
+        self._world.configure(image=lambda: image)
+
+    def produce(self, number=0, count=1, ahead_ms=0):
+        log = self.partitions[number]
+        for offset in range(log.log_end_offset, log.log_end_offset + count):
+            log.append(bytes(encode_batch([self.now + ahead_ms], [None], [b"v"], base_offset=offset, leader_epoch=1)))
+
+    def skip_offset(self, number=0):
+        log = self.partitions[number]
+        log.append(bytes(hole_batch(log.log_end_offset, log.log_end_offset, 1)))
+
+    def commit(self, kind, *offsets, owned=None, share=None):
+        """Commit in the first partitions, as a `member`, `manual`, `queue` or `stopped` group."""
+        assigned = {(1, number): 1 for number in range(owned or len(offsets))}
+        members = [(b"m", MemberState(b"m", 1, assigned, ("orders",), 1, 1))] if kind in ("member", "queue") else []
+        entries = [((1, n), OffsetEntry(at, 1, b"", self.now, b"m", 1, 1, 0, share)) for n, at in enumerate(offsets)]
+        before = self._world.logs.image()
+        self.group = GroupState(
+            PersistentMap(members),
+            PersistentMap(entries),
+            emptied_ms=self.now * (kind == "stopped"),
+            share=kind == "queue",
+        )
+        self._publish()
+        self.lag.usage.changed(
+            before, self._world.logs.image(), (GroupsChanged(0, ((self.group_id, self.group),), 0, 0, 1),)
+        )
+
+    async def wait(self, samples=1):
+        for _ in range(samples):
+            self.now += TREND_MS
+            await self.lag.lags_of_in_sync_replicas()
+            await self.lag.observe()
+
+    async def findings(self):
+        self.lag._fresh_until = 0
+        await self.lag.refresh()
+        rows, history = self.lag.rows, History(1, Metrics(), RecentEvents(lambda: 0), self.lag, lambda: 0)
+        trends = await history.group_trends(rows)
+        facts = Facts(
+            groups=[GroupListing(b"g", "stable", len(self.group.members), len(self.group.offsets))],
+            lagging=[PartitionLag(b"g", "orders", it.partition, 0, it.records, it.seconds, it.jobs) for it in rows],
+            queues=[it for it in trends if it.jobs],
+            consumer_groups=[it for it in trends if not it.jobs],
+            group_partitions=await self.lag.reports(rows, set()),
+        )
+        found = [*cluster.group_lag(facts), *cluster.queues(facts), *unread_records.information(facts)]
+        is_late = any(it.severity == WARNING or DATED_AHEAD in it.seen for it in found)
+        assert facts.reported_lags()[b"g"].late == is_late  # the overview agrees
+        return [(it.severity, it.seen) for it in found]
+
+    async def severities(self):
+        return [severity for severity, _ in await self.findings()]
+
+    def metric(self, name):
+        snapshots = GroupMetrics(self._world.logs, self.lag).snapshots()
+        return [value for it in snapshots if it is not None and it.name == name for _, value in it.samples]
+
+
+@pytest.fixture
+def site(world, make_partition, monkeypatch):
+    monkeypatch.setattr("flyq.broker.monitoring.groups.lag.TREND_PAUSE_SECONDS", 0)
+    return Site(world, make_partition)
+
+
+@pytest.mark.parametrize("kind", ["member", "manual", "stopped", "queue"])
+async def test_a_future_timestamp_does_not_hide_a_stuck_group(site, kind):
+    site.commit(kind, 0, 0)
+    site.produce(ahead_ms=2 * HOUR)
+    await site.wait(LATE_SAMPLES - 1)
+    assert await site.findings() == []
+    for samples in (1, 40):  # the second outlasts the samples
+        for _ in range(samples):
+            site.produce()
+            await site.wait()
+        # A healthy consumer that waits for its record's timestamp looks the same, and must not fail `doctor`.
+        [(severity, seen)] = await site.findings()
+        assert (severity, DATED_AHEAD in seen) == ((WARNING, False) if kind == "queue" else (INFO, True))
+    assert site.metric("flyq_consumer_group_lag_seconds") == [0, 0]
+    assert max(site.metric("flyq_queue_wait_seconds" if kind == "queue" else "flyq_consumer_group_wait_seconds")) > 300
+
+
+async def test_an_old_offset_without_a_record_does_not_age_the_next_record(site):
+    site.commit("member", 0, 0)
+    site.skip_offset()
+    await site.wait(LATE_SAMPLES)
+    site.produce()
+    await site.wait()
+    assert await site.findings() == []
+    assert site.metric("flyq_consumer_group_wait_seconds") == [20]
+
+
+async def test_a_job_within_the_tolerance_waits_for_its_delay(site):
+    site.partitions[0].config = TopicConfig(share_delay_ms=HOUR)
+    site.commit("queue", 0, 0)
+    site.produce(ahead_ms=HOUR // 2)
+    await site.wait()
+    site.now += HOUR + HOUR // 4
+    site.partitions[0].offset_for_timestamp = AsyncMock(return_value=None)
+    assert await site.findings() == []
+
+
+@pytest.fixture
+def history(site):
+    site.produce(count=60, ahead_ms=-24 * HOUR)
+    site.restart()
+
+
+@pytest.mark.parametrize("kind", ["member", "manual", "queue"])
+async def test_a_new_group_is_late_only_once_it_stops_gaining(site, history, kind):
+    for offset in range(LATE_SAMPLES + 3):
+        site.commit(kind, offset, 0)
+        await site.wait()
+    assert await site.findings() == [(INFO, "is new, and is catching up in orders-0")]
+    assert site.metric("flyq_consumer_group_catching_up") == [1]
+    assert (
+        max(site.metric("flyq_queue_wait_seconds" if kind == "queue" else "flyq_consumer_group_wait_seconds")) > 86_400
+    )
+    for step in range(1, LATE_SAMPLES):  # it only keeps pace
+        site.produce()
+        site.commit(kind, offset + step, 0)
+        await site.wait()
+    assert await site.severities() == [WARNING]
+    assert site.metric("flyq_consumer_group_catching_up") == []
+
+
+@pytest.mark.parametrize("kind", ["member", "manual", "queue"])
+async def test_a_new_group_that_does_not_gain_is_late_once_that_is_measured(site, history, kind):
+    site.commit(kind, 1, 0)
+    await site.wait()
+    assert await site.severities() == [INFO]
+    await site.wait()
+    assert await site.severities() == [WARNING]
+    assert site.metric("flyq_consumer_group_catching_up") == []
+    site.commit(kind, 2, 0)
+    await site.wait(3)
+    assert await site.severities() == [INFO]
+
+
+async def test_a_new_queue_that_is_on_time_reports_its_wait(site):
+    site.commit("queue", 0, 0)
+    site.produce()
+    await site.wait()
+    await site.lag.refresh()
+    [trend] = await History(1, Metrics(), RecentEvents(lambda: 0), site.lag, lambda: 0).group_trends(site.lag.rows)
+    assert trend.wait_ms == TREND_MS
+
+
+async def test_neither_a_stopped_new_group_nor_an_old_one_is_catching_up(site, history):
+    site.commit("stopped", 1, 0)
+    assert await site.severities() == [WARNING]
+    site.restart()
+    for offset in (2, 3):
+        site.commit("member", offset, 0)
+        await site.wait()
+    assert await site.severities() == [WARNING]
+
+
+@pytest.mark.parametrize("kind", ["member", "manual"])
+async def test_an_added_partition_that_nobody_reads_is_named(site, kind):
+    site.commit(kind, 0, 0)
+    await site.wait()
+    site.add_partitions(2)
+    site.produce(2)
+    await site.wait()
+    assert await site.findings() == []  # its first commit may still come
+    site.now += 1_000
+    site.commit(kind, 0, 0)
+    await site.wait()
+    [(severity, text)] = await site.findings()
+    assert (severity, text.partition(":")[0]) == (INFO, "does not read orders-2")
+    assert site.metric("flyq_consumer_group_lag") == [0, 0]
+    site.commit(kind, 0, 0, 1)
+    await site.wait()
+    assert await site.findings() == []
+
+
+async def test_an_unread_partition_is_named_while_the_others_are_idle(site):
+    site.commit("manual", 0)
+    await site.wait()
+    site.produce(1)
+    await site.wait(LATE_SAMPLES)
+    assert await site.severities() == [INFO]
+
+
+async def test_dead_letters_that_wait_are_not_an_unread_partition(site):
+    site.group_id = DEAD_LETTER_GROUP
+    site.commit("manual", 0)
+    await site.wait()
+    site.produce(1)
+    await site.wait(LATE_SAMPLES)
+    assert await site.lag.reports([], set()) == []
+
+
+@pytest.mark.parametrize("case", ["older records", "no record", "owned", "queue", "stopped"])
+async def test_a_partition_without_an_offset_can_be_healthy(site, case):
+    await site.wait()
+    site.produce(1)
+    site.now += 1_000
+    site.commit(case if case in ("queue", "stopped") else "member", 0, owned=1 + (case == "owned"))
+    await site.wait()
+    if case == "no record":
+        site.skip_offset(1)
+    elif case != "older records":
+        site.produce(1)
+    await site.wait(LATE_SAMPLES)
+    assert await site.lag.reports([], set()) == []
+
+
+@pytest.mark.parametrize("kind", ["member", "manual", "stopped", "queue"])
+async def test_an_offset_beyond_the_end_is_named(site, kind):
+    site.produce(count=2)
+    site.commit(kind, 2, 0)
+    assert await site.findings() == []
+    site.commit(kind, 3, 0)
+    assert await site.findings() == [
+        (INFO, "has an offset beyond the end of orders-0, so it will skip or repeat records")
+    ]
+
+
+async def test_a_queue_is_named_while_all_its_jobs_keep_failing(site):
+    failing = [(INFO, "has jobs that keep failing, and none has succeeded recently")]
+    site.produce(count=3)
+    site.commit("queue", 0, share=ShareState(3, retrying=3))
+    for outcome, count, samples, expected in (
+        ("released", 3, 0, []), ("expired", 1, 0, failing), ("accepted", 1, 0, []), ("accepted", 0, LATE_SAMPLES, []),
+        ("released", 4, 0, failing), ("accepted", 1, 1, []), ("released", 4, 1, []),
+    ):  # fmt: skip
+        site.lag.queue_outcomes[b"g", outcome] += count
+        await site.wait(samples)
+        assert await site.findings() == expected, (outcome, count)
+
+
+@pytest.mark.parametrize(
+    ("jobs", "others", "is_failing"),
+    [
+        (JobCounts(retrying=2), [0], True), (JobCounts(retrying=2), [None], False), (JobCounts(retrying=2), [], False),
+        (JobCounts(retrying=1), [0], False), (JobCounts(retrying=2, scheduled=2), [0], False),
+    ],
+)  # fmt: skip
+def test_a_queue_is_failing_only_with_several_jobs_and_on_every_leader(jobs, others, is_failing):
+    total = LagTotal()
+    total.add_trend(GroupTrend(b"g", 1, jobs=jobs, failed_attempts=9))
+    for attempts in others:
+        total.add_trend(GroupTrend(b"g", 1, jobs=JobCounts(), failed_attempts=attempts))
+    total.expect(2, 0)
+    assert total.is_failing == is_failing

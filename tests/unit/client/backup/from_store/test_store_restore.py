@@ -1,0 +1,259 @@
+"""Which records a restore takes from a remote store, whatever uploads, recoveries and damage have left there (U17)."""
+
+from contextlib import nullcontext
+
+import pytest
+from obstore.store import MemoryStore
+
+from flyq.client.backup.from_store.manifest import StoreOptions, is_store, store_manifest
+from flyq.client.backup.from_store.source import StoreSource
+from flyq.client.backup.object_storage import ObjectStorage
+from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
+from flyq.client.backup.storage import LocalStorage
+from flyq.model.errors import CorruptState, UnknownTopic, UsageError
+from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
+from flyq.model.remote_description import DescribedTopic, Description, encode_description
+from flyq.records.builder import hole_batch
+from flyq.records.header import iter_headers
+from flyq.records.object_format import DamagedObject, read_index
+from tests.support.storage.remote_objects import encoded, stored_batch
+
+LOG = "c/1/0-aa"
+
+
+class Store:
+    def __init__(self, root):
+        self.root, self.count = root, 0
+
+    def write(self, name, data):
+        (path := self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+        return path
+
+    def describe(self, prefix=LOG, name="t", partitions=1, created_ms=1, index=1, slot="a", **more):
+        topic = DescribedTopic(name, created_ms, partitions, 1, 1, **{"configs": {}, "defaults": {}} | more)
+        return self.write(f"{prefix}/topic-{slot}", encode_description(Description(0, index, topic)))
+
+    def add(self, base, end, prefix=LOG, batches=None, **options):
+        data = encoded(batches or run(base, end, **options), 250).data
+        self.count += 1
+        return self.write(f"{prefix}/{base:020d}-{end:020d}-{self.count:016x}", data)
+
+    def plan(self, *names, **options):
+        self.source = StoreSource(LocalStorage(str(self.root)))
+        manifest, self.warnings = store_manifest(self.source, names, StoreOptions(**options), 10**12)
+        return manifest
+
+    def records(self, **options):
+        """Return the offset and leader epoch of each batch that has records. The batches must be contiguous."""
+        [partition] = self.plan(**options).partitions["t"]
+        assert not self.source.problems(partition.files, lambda _: None)
+        headers = [it for chunk in self.source.read_files(partition.files) for _, it in iter_headers(chunk.data)]
+        assert [it.next_offset for it in headers] == [*(it.base_offset for it in headers[1:]), partition.end_offset]
+        return [(it.base_offset, it.leader_epoch) for it in headers if it.record_count]
+
+    def warned(self, text):
+        return any(text in warning for warning in self.warnings)
+
+
+def run(base, end, **options):
+    return [stored_batch(offset, **options) for offset in range(base, end)]
+
+
+def offsets(base, end, epoch=0):
+    return [(offset, epoch) for offset in range(base, end)]
+
+
+@pytest.fixture
+def store(tmp_path):
+    store = Store(tmp_path)
+    store.describe()
+    return store
+
+
+@pytest.mark.parametrize("aborted", [0, 1, 600])
+def test_an_index_is_found_without_its_row(aborted):
+    made = encoded([stored_batch(n, producer=n % 2) for n in range(2 * aborted + 1)], 20_000)
+    data = bytes(made.data)
+    assert read_index(lambda length, at: data[at : at + length], len(data)) == data[made.size :]
+    for damaged in (data[:-1], data[1:], data[:5], b""):
+        with pytest.raises(DamagedObject):
+            read_index(lambda length, at, damaged=damaged: damaged[at : at + length], len(damaged))
+
+
+def test_overlaps_are_restored_once_and_gaps_are_named(store):
+    for base, end in (3, 8), (3, 8), (3, 5), (5, 14), (8, 10), (20, 22):
+        store.add(base, end)
+    assert store.records() == offsets(3, 14) + offsets(20, 22)
+    assert [it for it in store.warnings if "gap" in it] == ["t-0 has a gap: the store lacks offsets 14 to 19"]
+
+
+def test_holes_may_be_divided_differently(store):
+    store.add(0, 4, batches=[stored_batch(0), hole_batch(1, 3, 0)])
+    store.add(1, 7, batches=[hole_batch(1, 5, 0), stored_batch(6)])
+    assert store.records() == [(0, 0), (6, 0)]
+
+
+def test_a_deletion_inside_the_first_batch_stays(store):
+    store.add(2, 5, batches=[stored_batch(0, 5)])
+    assert store.plan().partitions["t"][0].start_offset == 2
+
+
+def test_an_aborted_batch_is_hidden_without_its_marker(store):
+    store.add(0, 2, batches=[stored_batch(0, producer=1), stored_batch(1, producer=2)])
+    assert store.records() == [(1, 0)] and store.plan().partitions["t"][0].transactional
+
+
+def test_the_user_chooses_between_two_histories(store):
+    for base, end in (0, 4), (4, 10), (10, 15), (15, 30):
+        store.add(base, end)
+    store.add(4, 12, batches=run(4, 7) + run(7, 12, epoch=9))
+    store.add(12, 18, epoch=9)
+    with pytest.raises(UsageError, match=r"two histories from offset 7: .*--history older"):
+        store.plan()
+    assert store.records(history="older") == offsets(0, 30)
+    assert store.records(history="newer") == offsets(0, 7) + offsets(7, 18, 9)
+    assert store.warned("only the newer one")
+    assert store.plan(history="older").backup_id != store.plan(history="newer").backup_id
+
+
+def test_epochs_cannot_decide_everything(store):
+    store.add(0, 4)
+    other = store.add(0, 6, size=11)
+    with pytest.raises(UsageError, match=f"{other.name}.*--skip-object"):
+        store.plan(history="newer")
+    assert store.records(skipped=[other.name]) == offsets(0, 4)
+
+
+def test_a_lower_epoch_after_a_higher_one_is_refused(store):
+    store.add(0, 4, epoch=9)
+    store.add(4, 6)
+    files = store.plan().files()
+    [problem] = store.source.problems(files, lambda _: None).values()
+    assert "another history" in problem
+
+
+def test_partial_uploads_and_damage(store):
+    first, second, _, retried, last = (store.add(*it) for it in ((0, 4), (4, 8), (8, 12), (8, 11), (12, 15)))
+    for path in retried, last:
+        path.write_bytes(path.read_bytes()[:100])
+    assert store.records() == offsets(0, 12) and store.warned("lacks offsets 12 to 14")
+    assert not store.warned(retried.name)
+    data = bytearray(first.read_bytes())
+    data[70] ^= 1
+    first.write_bytes(data)
+    files = store.plan().files()
+    assert [*store.source.problems(files, lambda _: None)] == [f"{LOG}/{first.name}"]
+    second.write_bytes(b"")
+    with pytest.raises(CorruptState, match=f"{second.name} is damaged.*--skip-object"):
+        store.plan()
+    assert store.records(skipped=[first.name, str(second)]) == offsets(8, 12)
+
+
+def test_the_newest_intact_description_applies(store):
+    store.add(0, 1)
+    defaults = {"retention.ms": "5", "cleanup.policy": "compact"}
+    store.describe("c/1/1-bb", partitions=3, index=2, configs={"remote.storage.enable": "true"}, defaults=defaults)
+    store.describe(partitions=4, index=3, slot="b").write_bytes(b"flyq-topic 1")
+    [topic] = store.plan().metadata.topics
+    assert (topic.partitions, topic.configs["retention.ms"]) == (3, "5") and store.warned("t-2 has no records")
+    assert "compact" not in topic.configs.get("cleanup.policy", "")
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"name": "a\x1b[2J"}, {"partitions": 0}, {"partitions": 10_001}, {"configs": {"retention.ms": "soon"}},
+        {"defaults": {"segment.bytes": "x"}},
+    ],
+)  # fmt: skip
+def test_an_invalid_description_counts_as_missing(store, fields):
+    store.add(0, 1)
+    store.describe(**fields)
+    with pytest.raises(UsageError, match="no description of c/1"):
+        store.plan()
+    assert store.records(topics={"c/1": "t:1"}) == offsets(0, 1)
+
+
+def test_a_description_may_have_settings_of_a_later_release(store):
+    store.add(0, 1)
+    store.describe(defaults={"later.setting": "1"})
+    assert store.records() == offsets(0, 1)
+
+
+@pytest.mark.parametrize(
+    ("is_described", "cluster", "topic_id", "created_ms", "is_refused"),
+    [
+        (True, "c", 1, 1, True), (True, "renamed", 1, 1, True), (False, "c", 1, 7, True),
+        (True, "c", 1, 7, False), (True, "c", 2, 1, False), (False, "d", 1, 7, False),
+    ],
+)  # fmt: skip
+def test_only_the_owner_of_the_objects_cannot_be_replaced(
+    store, is_described, cluster, topic_id, created_ms, is_refused
+):
+    store.add(0, 1)
+    if not is_described:
+        (store.root / LOG / "topic-a").unlink()
+    target = ClusterMetadata(cluster, brokers=1, topics=[ExportedTopic("t", topic_id, created_ms, 1, 1, {})])
+    options = RestoreOptions(["t"], access=False, replace=True, from_store=True)
+    with pytest.raises(UsageError, match="would delete its objects") if is_refused else nullcontext():
+        assert RestorePlan(store.plan(topics={"c/1": "t:1"}), target, options, "admin", 0).replaced == target.topics
+
+
+def test_the_user_supplies_what_the_store_lacks(store):
+    store.add(0, 1)
+    store.add(0, 2, "c/2/1-bb")
+    with pytest.raises(UsageError, match=r"no description of c/2 \(at least 2 "):
+        store.plan()
+    with pytest.raises(UnknownTopic, match="no description of c/2"):
+        store.plan("old")
+    assert [*store.plan("t").partitions] == ["t"]
+    for supplied in {"c/2": "old"}, {"c/2": "old:1"}, {"c/2": "old:x"}, {"c/3": "old:2"}, {"c/2": "u:2", "c/1": "u"}:
+        with pytest.raises(UsageError):
+            store.plan(topics=supplied)
+    old, _ = store.plan(topics={"c/2": "old:3"}).metadata.topics
+    assert (old.name, old.partitions, old.configs) == ("old", 3, {"retention.ms": "-1"})
+    store.add(5, 6, "c/2/1-cc")
+    with pytest.raises(UsageError, match="may belong to different topics"):
+        store.plan(topics={"c/2": "old:3"})
+    assert store.plan("old", topics={"c/2/1-cc": "old:2"}).partitions["old"][1].start_offset == 5
+
+
+def test_a_log_of_an_older_leader_joins_its_topic(store):
+    store.describe(partitions=2)
+    store.add(0, 2, "c/1/1-bb")
+    assert store.plan().partitions["t"][1].end_offset == 2 and store.warned("c/1/1-bb: without a description")
+
+
+@pytest.mark.parametrize("other", ["d/1/0-bb", "c/1/0-bb"])
+def test_topics_of_the_same_name_are_never_mixed(store, other):
+    store.add(0, 2)
+    store.add(2, 4, other)
+    store.describe(other, created_ms=2, incomplete=True)
+    assert store.records() == offsets(0, 2)
+    store.describe(other, created_ms=2)
+    with pytest.raises(UsageError, match="2 topics named t"):
+        store.plan()
+    assert store.records(topics={other: "t"}) == offsets(2, 4)
+
+
+def test_a_store_has_a_marker_and_no_manifest(store):
+    storage = LocalStorage(str(store.root))
+    assert not is_store(storage)
+    store.write("markers/1", b"1")
+    assert is_store(storage)
+    store.write("manifest", b"damaged")
+    assert not is_store(storage)
+
+
+def test_a_bucket_gives_the_same_restore_as_a_directory(store):
+    store.write("markers/1", b"1")
+    store.add(0, 9)
+    store.add(5, 12)
+    bucket = MemoryStore()
+    for name in LocalStorage(str(store.root)).tree(""):
+        bucket.put(name, (store.root / name).read_bytes())
+    source = StoreSource(ObjectStorage("s3://bucket", bucket))
+    manifest, _ = store_manifest(source, (), StoreOptions(), 10**12)
+    assert is_store(source.storage) and manifest == store.plan()
+    assert not source.problems(manifest.files(), lambda _: None)

@@ -1,0 +1,64 @@
+"""Suspensions (B15) and planned stops (B16), which brokers learn from each other's reports."""
+
+from __future__ import annotations
+
+from flyq.metadata.commands.commands import DemoteBroker
+from flyq.model.slow_broker import CANCELLED, INEFFECTIVE
+from flyq.replica.demotion.planned_stops import PlannedStops, awaited_brokers
+from flyq.replica.demotion.suspensions import Suspensions
+from tests.support.metadata.cluster import MetadataCluster
+
+
+def test_late_reports_do_not_keep_extending_a_suspension():
+    first, second = Suspensions(), Suspensions()
+    first.suspend(MetadataCluster().image, 3, 100, CANCELLED, 0)
+    for now in range(0, 100, 2):
+        second.merge(first.report(now), now + 1)
+        first.merge(second.report(now), now + 1)
+    assert first.returned(99) == second.returned(100) == {3}
+    assert not first.active(100) and not second.active(101)
+
+
+def test_the_latest_suspension_counts_even_if_it_is_shorter_or_from_a_restarted_broker():
+    cluster, first, second = MetadataCluster(), Suspensions(), Suspensions()
+    for seconds in (100, 0):
+        first.suspend(cluster.image, 3, seconds, INEFFECTIVE, 0)
+        second.merge(first.report(0), 0)
+        assert bool(second.active(1)) == bool(seconds) and not second.returned(1)
+    cluster.register(1)
+    cluster.create()
+    restarted = Suspensions()
+    restarted.suspend(cluster.image, 3, 50, CANCELLED, 0)
+    second.merge(restarted.report(0), 0)
+    second.merge(first.report(0), 0)
+    assert second.active(10)[3].seconds == 40
+
+
+def test_an_announced_stop_ends_with_the_next_start():
+    cluster, stops = MetadataCluster(), PlannedStops()
+    stops.record(1, cluster.image.brokers[1].incarnation)
+    stops.record(1, None)
+    stops.record(2, None)
+    assert stops.brokers(cluster.image) == {1}
+    cluster.register(1)
+    assert not stops.brokers(cluster.image)
+
+
+def test_a_stop_waits_only_for_a_demoted_or_returned_broker_that_can_rejoin():
+    cluster = MetadataCluster.at_level(13)
+    cluster.create()
+    first, second, third = cluster.state().replicas
+
+    def awaited(broker=first, stopping=(), returned=()):
+        return awaited_brokers(cluster.image, broker, {broker, *stopping}, {*returned})
+
+    cluster.set_isr([first, second])
+    assert not awaited() and awaited(returned=[third]) == {third}
+    cluster.do(DemoteBroker(third, True))
+    assert awaited() == awaited(second) == {third}
+    assert not awaited(third) and not awaited(stopping=[third])
+    cluster.set_disk_state(third, full=True)
+    assert not awaited()
+    cluster.set_disk_state(third)
+    cluster.fence(third)
+    assert not awaited()
