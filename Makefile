@@ -85,14 +85,14 @@ demo: $(VENV)/.installed-demo
 	$(PY) -m flyq.cli.demo
 
 test: $(VENV)/.installed-test
-	$(RUN) -m tests.run_parallel $(TIERS:%=--tier=%) $(ARGS)
+	$(RUN) -m tests.runners.run_parallel $(TIERS:%=--tier=%) $(ARGS)
 
 test-changed: $(VENV)/.installed-test
-	$(RUN) -m tests.selection $(TIERS:%=--tier=%) $(ARGS)
+	$(RUN) -m tests.runners.selection $(TIERS:%=--tier=%) $(ARGS)
 
 test-all: $(VENV)/.installed-fuzz
 	@$(MAKE) --silent $(VENV)/.installed-docs
-	$(PY) -m tests.run_all $(PART)
+	$(PY) -m tests.runners.run_all $(PART)
 
 # Jobs of test-all.
 compiled-wheel: $(VENV)/.installed-test
@@ -105,13 +105,13 @@ ACCELERATED := tests/unit/client tests/unit/records tests/unit/protocol tests/in
 	tests/integration/reads/test_mixed_formats.py tests/integration/kafka/test_data.py \
 	tests/conformance/handlers/test_series.py tests/conformance/handlers/test_unconfirmed.py
 test-pure: $(VENV)/.installed-test
-	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.run_parallel $(ACCELERATED) $(ARGS)
+	FLYQ_NO_EXTENSIONS=1 $(PY) -m tests.runners.run_parallel $(ACCELERATED) $(ARGS)
 
 test-debian: $(VENV)/debian/.installed
-	$(VENV)/debian/bin/python -m tests.run_parallel --tier=fast tests/unit $(ARGS)
+	$(VENV)/debian/bin/python -m tests.runners.run_parallel --tier=fast tests/unit $(ARGS)
 
 test-released: $(VENV)/.installed-test
-	$(PY) -m tests.released --release "$(RELEASE)" $(ARGS)
+	$(PY) -m tests.runners.released --release "$(RELEASE)" $(ARGS)
 
 test-oauth: $(VENV)/.installed-test
 	$(RUN) -m tests.identity_providers $(ARGS)
@@ -170,10 +170,10 @@ sim-mutants: $(VENV)/.installed-test
 	$(PY) -m tests.sim.queues.mutants --first $(FIRST) $(ARGS)
 
 guard-mutants: $(VENV)/.installed-test
-	$(PY) -m tests.guards $(ARGS)
+	$(PY) -m tests.runners.guards $(ARGS)
 
 planted: $(VENV)/.installed-test
-	$(PY) -m tests.planted --minutes $(MINUTES) $(if $(SEED),--first $(SEED)) $(ARGS)
+	$(PY) -m tests.runners.planted --minutes $(MINUTES) $(if $(SEED),--first $(SEED)) $(ARGS)
 
 fuzz: $(VENV)/.installed-fuzz
 	$(RUN) -m tests.fuzz.run $(if $(INPUTS),--inputs $(INPUTS),--seconds $(SECONDS)) $(if $(SEED),--seed $(SEED)) $(ARGS)

@@ -33,7 +33,7 @@ pytestmark = pytest.mark.interpreted
 
 
 ROOT = Path(__file__).parents[2]
-CASES = ROOT / "tests" / "typing_cases"
+CASES = ROOT / "tests" / "architecture" / "typing_cases"
 # Not the cache of `make lint`, which another test may be writing at the same time.
 CACHE = ROOT / ".mypy_cache" / "examples"
 

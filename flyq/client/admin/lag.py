@@ -1,4 +1,4 @@
-"""Measures the offsets of many groups together, for `model.lag_rows`. Equal offsets share one measurement."""
+"""Measures the offsets of many groups together, for `model.reports.lag_rows`. Equal offsets share one measurement."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Measures offsets for `model.lag_rows`, with the permissions of an HTTP request."""
+"""Measures offsets for `model.reports.lag_rows`, with the permissions of an HTTP request."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from tests.support.commands import ROOT, Flyq, environment, read_line, start, st
 forked_python = forking.disabled
 pytestmark = pytest.mark.slow
 
-PACKAGE = ROOT / "tests" / "plugins" / "aligned_index"
+PACKAGE = ROOT / "tests" / "support" / "sample_plugins" / "aligned_index"
 STRATEGY = "aligned-64k"
 
 

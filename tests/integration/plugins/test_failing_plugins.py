@@ -37,12 +37,12 @@ SEGMENT = {"segment.bytes": 4096}
 
 
 class Package:
-    """`tests/plugins/unreliable.py`, installed in `directory` with an entry point of one kind."""
+    """`tests/support/sample_plugins/unreliable.py`, installed in `directory` with an entry point of one kind."""
 
     def __init__(self, directory: Path, kind: str) -> None:
         self._directory, self._kind = directory, kind
         directory.mkdir()
-        shutil.copy(ROOT / "tests/plugins/unreliable.py", directory)
+        shutil.copy(ROOT / "tests/support/sample_plugins/unreliable.py", directory)
         for name in ("first", "second"):
             (directory / f"{name}-1.dist-info").mkdir()
             (directory / f"{name}-1.dist-info/METADATA").write_text(f"Name: {name}\nVersion: 1\n")

@@ -39,7 +39,7 @@ def test_fails_alone():
 """
 RUN = """
 import json, pathlib, pytest
-from tests.guards import campaign, clauses
+from tests.runners.guards import campaign, clauses
 campaign.MIN_HANG_SECONDS = 3
 switch = clauses.Switch()
 switch.instrument(clauses.Guard("guarded.py", "may_delete"))

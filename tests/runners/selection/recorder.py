@@ -19,7 +19,7 @@ NAME = "call_recorder"
 VARIABLE = "CALL_RECORDER_TABLE"
 """The path of the table. Tests remove variables that start with `FLYQ_`."""
 SLOTS = 1 << 22
-ROOT = os.path.realpath(os.path.join(os.path.realpath(__file__), "../../..")) + os.sep
+ROOT = os.path.realpath(os.path.join(os.path.realpath(__file__), "../../../..")) + os.sep
 OPENED_SUFFIXES = (".py", ".md")
 _TABLE = "__called__"
 

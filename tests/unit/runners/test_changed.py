@@ -12,7 +12,7 @@ from tests.support.commands import CHECKOUT, environment
 
 pytestmark = pytest.mark.slow
 
-COPIED = "run_parallel.py", "support/commands.py", "support/plugins/tiers.py", "support/plugins/scheduling.py"
+COPIED = "runners/run_parallel.py", "support/commands.py", "support/plugins/tiers.py", "support/plugins/scheduling.py"
 FILES = {
     ".gitignore": ".venv\n__pycache__\n.pytest_cache\n",
     "guide.md": "one",
@@ -51,7 +51,7 @@ ALL = {"direct", "forked", "guide", "killed"}
 class Project:
     def __init__(self, directory):
         self.root, self._map = directory / "project", directory / "map"
-        shutil.copytree(CHECKOUT / "tests/selection", self.root / "tests/selection")
+        shutil.copytree(CHECKOUT / "tests/runners/selection", self.root / "tests/runners/selection")
         for name, text in (FILES | {f"tests/{it}": (CHECKOUT / "tests" / it).read_text() for it in COPIED}).items():
             (self.root / name).parent.mkdir(parents=True, exist_ok=True)
             (self.root / name).write_text(text)
@@ -60,7 +60,8 @@ class Project:
         (packages / "shared.pth").write_text(f"{self.root}\n{pytest.__path__[0]}/..\n{sysconfig.get_path('purelib')}\n")
 
     def run(self, *arguments):
-        command = [self.root / ".venv/bin/python", "-m", "tests.selection", "--tier=fast", "-p", "xdist", *arguments]
+        python = self.root / ".venv/bin/python"
+        command = [python, "-m", "tests.runners.selection", "--tier=fast", "-p", "xdist", *arguments]
         variables = environment(PYTHONPATH="", FLYQ_TEST_MAP=str(self._map), PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
         return subprocess.run(command, cwd=self.root, env=variables, capture_output=True, text=True, check=False)
 

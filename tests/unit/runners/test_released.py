@@ -17,10 +17,10 @@ import flyq
 from flyq.client import api
 from flyq.gateway import authenticator
 from tests.compat.versions import RELEASES, shared_release
-from tests.released import expected, suites, tree
-from tests.released.__main__ import find_release
-from tests.released.causes import Causes, bypassed_interface
-from tests.released.internals import Moves, Package, PublicNames
+from tests.runners.released import expected, suites, tree
+from tests.runners.released.__main__ import find_release
+from tests.runners.released.causes import Causes, bypassed_interface
+from tests.runners.released.internals import Moves, Package, PublicNames
 from tests.support.commands import CHECKOUT, environment
 
 PUBLIC = PublicNames(["Use `flyq.sync.connect` or flyq.client.api.Client."])
@@ -253,12 +253,12 @@ def test_the_outcome_of_a_run(tmp_path, listed, selection, code, output):
         "tests/compat/public_types.txt": "",
         "listed.toml": "[[failure]]\nfails_at = {1 = 5}\nfails_with = 'wrong result'\ncorrected = 'x'\n"
         f"tests = {[f'old/test_a.py::test_{name}' for name in listed.split()]}",
-        "listing.py": "import pathlib, tests.released.expected as e; e.FILE = pathlib.Path('listed.toml')",
+        "listing.py": "import pathlib, tests.runners.released.expected as e; e.FILE = pathlib.Path('listed.toml')",
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    command = [sys.executable, "-m", "pytest", "-p", "listing", "-p", "tests.released.plugin", "--release=1"]
+    command = [sys.executable, "-m", "pytest", "-p", "listing", "-p", "tests.runners.released.plugin", "--release=1"]
     variables = environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     done = subprocess.run([*command, "-k", selection], cwd=tmp_path, env=variables, capture_output=True, text=True)
     assert (done.returncode, output in done.stdout) == (code, True), done.stdout + done.stderr

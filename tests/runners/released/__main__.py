@@ -1,6 +1,7 @@
 """`make test-released`: run a release's tests of public interfaces, and its manual's examples, on today's code.
 
-Usage: `python -m tests.released [--release VERSION_OR_COMMIT] [PYTEST_ARGUMENT...]`. Paths are those of the release.
+Usage: `python -m tests.runners.released [--release VERSION_OR_COMMIT] [PYTEST_ARGUMENT...]`.
+Paths are those of the release.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from tests.compat.versions import RELEASES
-from tests.released import expected, suites, tree
-from tests.run_parallel import WORKERS
+from tests.runners.released import expected, suites, tree
+from tests.runners.run_parallel import WORKERS
 from tests.support.commands import CHECKOUT
 
 _SHORTEST_COMMIT = 7
@@ -44,7 +45,7 @@ def _check_installed_package() -> None:
 
 
 def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.released", description=__doc__, allow_abbrev=False)
+    parser = argparse.ArgumentParser(prog="python -m tests.runners.released", description=__doc__, allow_abbrev=False)
     parser.add_argument("--release", type=find_release, default="", help="default: the latest")
     known, pytest_arguments = parser.parse_known_args(arguments)
     _check_installed_package()

@@ -1,6 +1,6 @@
 """Apply each planted bug to a copy of the source, and check that a simulation finds it in time:
 
-    python -m tests.planted --minutes 10 [--first SEED] [--only WORDS]
+    python -m tests.runners.planted --minutes 10 [--first SEED] [--only WORDS]
 
 The first seed comes from the clock. The exit code is 1 if a bug is not found, or if its seed also fails without it.
 """
@@ -13,8 +13,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.planted.hunt import Found, NotFound, hunt
-from tests.planted.patches import PatchOutdated, breakages
+from tests.runners.planted.hunt import Found, NotFound, hunt
+from tests.runners.planted.patches import PatchOutdated, breakages
 
 
 def main() -> int:

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 
 from flyq._build import COMPILED_CORE
-from tests import run_parallel
-from tests.selection import recorder
-from tests.selection.call_map import CallMap
-from tests.selection.selector import entry_key, read_sources, store_results, unchanged_files
+from tests.runners import run_parallel
+from tests.runners.selection import recorder
+from tests.runners.selection.call_map import CallMap
+from tests.runners.selection.selector import entry_key, read_sources, store_results, unchanged_files
 from tests.support.commands import CHECKOUT
 from tests.support.plugins.tiers import TIERS
 
@@ -60,7 +60,9 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="flyq-test-changed-") as directory:
         Path(directory, "unchanged").write_text(json.dumps(sorted(unchanged)))
         os.environ["CALL_RECORDER_RUN"] = directory
-        code = run_parallel.main(["-p", "tests.selection.plugin", *(f"--tier={tier}" for tier in tiers), *arguments])
+        code = run_parallel.main(
+            ["-p", "tests.runners.selection.plugin", *(f"--tier={tier}" for tier in tiers), *arguments]
+        )
         if not COMPILED_CORE:  # its functions cannot be recorded
             reports = [json.loads(path.read_text()) for path in Path(directory).glob("report-*.json")]
             store_results(call_map, keys, snapshot, reports)

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatch
 from pathlib import PurePosixPath
 
-from tests.selection.outline import Outline, outline
-from tests.selection.recorder import OPENED_SUFFIXES, slot
+from tests.runners.selection.outline import Outline, outline
+from tests.runners.selection.recorder import OPENED_SUFFIXES, slot
 
 ALWAYS = "tests/architecture/"
-_NOT_RECORDED = ("tests/selection/*", "tests/support/plugins/*")
+_NOT_RECORDED = ("tests/runners/selection/*", "tests/support/plugins/*")
 """They run around every test, and pytest imports some of them itself."""
 
 

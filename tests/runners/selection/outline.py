@@ -5,7 +5,7 @@ import functools
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tests.selection.recorder import functions
+from tests.runners.selection.recorder import functions
 
 _FUNCTIONS = ast.FunctionDef | ast.AsyncFunctionDef
 

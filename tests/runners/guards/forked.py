@@ -18,7 +18,7 @@ from typing import NamedTuple
 import pytest
 from _pytest.runner import runtestprotocol
 
-from tests.guards.clauses import Switch
+from tests.runners.guards.clauses import Switch
 
 
 class Outcome(NamedTuple):

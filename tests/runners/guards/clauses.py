@@ -42,7 +42,7 @@ class Guard(NamedTuple):
             found = None
         function = inspect.unwrap(found.fget if isinstance(found, property) else found)
         if not inspect.isfunction(function) or function.__module__ != self.module.__name__:
-            raise LookupError(f"{self} does not exist; correct tests/guards/guards.toml")
+            raise LookupError(f"{self} does not exist; correct tests/runners/guards/guards.toml")
         return function
 
 

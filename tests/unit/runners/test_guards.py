@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tests.guards.catalogue import GUARDS
-from tests.guards.clauses import Guard, Switch
+from tests.runners.guards.catalogue import GUARDS
+from tests.runners.guards.clauses import Guard, Switch
 
 pytestmark = pytest.mark.interpreted
 
@@ -55,7 +55,7 @@ def results(name, call):
 
 @pytest.mark.parametrize("guard", [Guard("guard_sample.py", "Log.limit"), Guard("guard_moved.py", "first")])
 def test_a_guard_that_has_moved_is_reported(sample, guard):
-    with pytest.raises(LookupError, match="correct tests/guards"):
+    with pytest.raises(LookupError, match="correct tests/runners/guards"):
         guard.function()
 
 

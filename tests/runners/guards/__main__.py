@@ -11,10 +11,10 @@ from unittest import mock
 
 import pytest
 
-from tests.guards.campaign import Campaign
-from tests.guards.catalogue import EQUIVALENT, GUARDS
-from tests.guards.clauses import Switch
-from tests.selection.call_map import CallMap
+from tests.runners.guards.campaign import Campaign
+from tests.runners.guards.catalogue import EQUIVALENT, GUARDS
+from tests.runners.guards.clauses import Switch
+from tests.runners.selection.call_map import CallMap
 from tests.support.commands import CHECKOUT
 
 DETECTED = CHECKOUT / "build" / "guard-mutants.json"
@@ -33,7 +33,7 @@ class _Settings:
 
 
 def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m tests.guards", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.runners.guards", description=__doc__)
     parser.add_argument("paths", nargs="*", metavar="PATH", help="run only these test files or directories")
     parser.add_argument("--only", nargs="+", default=[""], metavar="TEXT", help="select the guards by FILE::FUNCTION")
     parser.add_argument("--list", action="store_true", help="print the mutants, and run nothing")
@@ -60,7 +60,7 @@ def main() -> int:
     arguments, switch = _arguments(), Switch()
     guards = [guard for guard in GUARDS if any(text in str(guard) for text in arguments.only)]
     if not guards:
-        sys.exit("--only selects no guard of tests/guards/guards.toml")
+        sys.exit("--only selects no guard of tests/runners/guards/guards.toml")
     for guard in guards:
         switch.instrument(guard)
     if arguments.list:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType, ModuleType
 
-from tests.released.internals import PublicNames, is_private
+from tests.runners.released.internals import PublicNames, is_private
 
 _PATCHERS = ("_pytest.monkeypatch", "unittest.mock")
 _PATCH_CALLS = ("setattr", "patch", "patch.object")

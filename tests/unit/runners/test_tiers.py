@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from tests import run_all
+from tests.runners import run_all
 from tests.support.commands import environment
 
 FILES = {

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
-from tests.selection.recorder import slot
-from tests.selection.snapshots import Snapshots
+from tests.runners.selection.recorder import slot
+from tests.runners.selection.snapshots import Snapshots
 
 
 class Entry(NamedTuple):

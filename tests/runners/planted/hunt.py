@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.planted.patches import ROOT, Breakage, patched_files
+from tests.runners.planted.patches import ROOT, Breakage, patched_files
 
 UNLIMITED_SEEDS = 10**9
 """A seed count so large that only the time limit ends the search."""

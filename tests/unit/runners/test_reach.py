@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.selection.reach import reach_of
-from tests.selection.recorder import slot
+from tests.runners.selection.reach import reach_of
+from tests.runners.selection.recorder import slot
 
 LIMITS, LOG, TEST = "flyq/limits.py", "flyq/log.py", "tests/unit/test_log.py"
 SOURCES = {

@@ -9,8 +9,8 @@ from random import Random
 
 import pytest
 
-from tests.planted import hunt
-from tests.planted.patches import PatchOutdated, breakages, parse, patched_files
+from tests.runners.planted import hunt
+from tests.runners.planted.patches import PatchOutdated, breakages, parse, patched_files
 from tests.support.seed import FIRST, SEED
 
 pytestmark = pytest.mark.interpreted

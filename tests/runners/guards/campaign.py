@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.guards.clauses import Mutant, Switch
-from tests.guards.forked import Outcome, run_forked
-from tests.selection.call_map import Entry
-from tests.selection.recorder import slot
+from tests.runners.guards.clauses import Mutant, Switch
+from tests.runners.guards.forked import Outcome, run_forked
+from tests.runners.selection.call_map import Entry
+from tests.runners.selection.recorder import slot
 
 CPU_SECONDS_PER_STAGE = 1.0
 """Limits the tests that run with one mutant. Almost every test with a broker reaches some clauses."""

@@ -5,8 +5,8 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from tests.selection.call_map import CallMap, Entry
-from tests.selection.reach import Reach, reach_of
+from tests.runners.selection.call_map import CallMap, Entry
+from tests.runners.selection.reach import Reach, reach_of
 
 
 def entry_key(tier: str, variables: Mapping[str, str]) -> str:

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import flyq
-from tests.released import expected, suites, tree
-from tests.released.causes import Causes, bypassed_interface
+from tests.runners.released import expected, suites, tree
+from tests.runners.released.causes import Causes, bypassed_interface
 
 _LEFT_OUT = "needs the internal "
 _ERROR_CHARACTERS = 160

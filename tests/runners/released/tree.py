@@ -10,9 +10,9 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.released.internals import Moves, Package, PublicNames
+from tests.runners.released.internals import Moves, Package, PublicNames
 
-CURRENT = ("flyq", "deploy", "tools", "pyproject.toml", "tests/released")
+CURRENT = ("flyq", "deploy", "tools", "pyproject.toml", "tests/runners/released")
 """Taken from the working tree. The release's `flyq` is never written, so no process can import it."""
 PYTEST_CONFIG = "released.toml"
 MISSING_NAMES = "missing-names.json"
@@ -36,7 +36,7 @@ _SET_UP = {
     'monkeypatch.setattr(registry, "handler", handle)': "registry.handler = handle",
     '"ProduceRequest" else result\n\n        monkeypatch.setattr(services, "execute", delayed)': (
         '"ProduceRequest" else result\n'
-        "        from tests.released.delayed_writes import delay_writes\n"
+        "        from tests.runners.released.delayed_writes import delay_writes\n"
         "        delay_writes(monkeypatch, later)"
     ),
     '"flyq.broker.lifecycle.Auditor"': '"flyq.broker.running.Auditor"',
@@ -45,7 +45,7 @@ _SET_UP = {
     "lambda event: None, lambda text, who: None)": "lambda event: None, lambda text, who: None, {})",
     "lambda event: None, lambda text, principal: None)": "lambda event: None, lambda text, principal: None, {})",
     "import ClusterContext, LogContext\n": (
-        "import ClusterContext, LogContext; from tests.released.contexts import Contexts\n"
+        "import ClusterContext, LogContext; from tests.runners.released.contexts import Contexts\n"
     ),
     'ClusterContext(*common, "c", self.metadata,': "Contexts(*common[1:3], broker).cluster(self.metadata,",
     "LogContext(\n            *common,\n            NoPartitions(),": (
@@ -75,7 +75,7 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
         (shutil.copytree if (checkout / name).is_dir() else shutil.copy)(checkout / name, tree / name)
     _follow_moves(tree, {name: data.decode() for name, (data, _) in files.items() if _is_product_module(name)})
     for name in (_CONTEXTS, _DELAYED_WRITES, _LOWEST_LEVEL):  # afterwards, so that they are not adapted themselves
-        shutil.copy(checkout / name, tree / "tests/released")
+        shutil.copy(checkout / name, tree / "tests/runners/released")
     if _CONTEXTS in files:  # the release's copy lacks the fields that the contexts have gained since
         shutil.copy(checkout / _CONTEXTS, tree / _CONTEXTS)
     if _PLAIN_RUNNER in files:  # the release's copy replaces runner classes that no longer exist
@@ -83,7 +83,7 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
     if _COMMANDS in files and b"MARKED_SETTINGS" not in files[_COMMANDS][0]:
         (tree / _COMMANDS).write_text((tree / _COMMANDS).read_text() + _MARKED_SETTINGS)
 
-    options = ["-c", PYTEST_CONFIG, "-p", "tests.released.plugin", "-p", "tests.released.lowest_level"]
+    options = ["-c", PYTEST_CONFIG, "-p", "tests.runners.released.plugin", "-p", "tests.runners.released.lowest_level"]
     if not any(name.endswith("/time_limit.py") for name in files):
         shutil.copy(checkout / _TIME_LIMIT, tree / "tests/support")
         options += ["-p", "tests.support.time_limit"]

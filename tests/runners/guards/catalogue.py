@@ -3,7 +3,7 @@
 import tomllib
 from pathlib import Path
 
-from tests.guards.clauses import Guard
+from tests.runners.guards.clauses import Guard
 
 _CATALOGUE = tomllib.loads(Path(__file__).with_name("guards.toml").read_text("utf-8"))
 
