@@ -22,8 +22,8 @@ from tests.support.waiting import until
 def released(rig, monkeypatch):
     for name in ("SLOW_READ_SECONDS", "SLOW_READS_FOR_SECONDS", "HUNG_WRITE_SECONDS"):
         monkeypatch.setattr(disk_state, name, 0.1)
-    for module in ("lag", "partition_collectors"):
-        monkeypatch.setattr(f"flyq.broker.monitoring.groups.{module}.READ_SECONDS", 0.1)
+    for module in ("groups.lag", "partition_collectors"):
+        monkeypatch.setattr(f"flyq.broker.monitoring.{module}.READ_SECONDS", 0.1)
     event = threading.Event()
     yield event
     event.set()
