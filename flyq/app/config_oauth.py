@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from flyq.app.config_agreement import EQUAL_FOR_CLIENTS, LOCAL
 from flyq.app.config_sections import NamedSections
 from flyq.app.config_values import Key, boolean, duration, entries, text
 from flyq.model.errors import ConfigError
@@ -69,18 +70,26 @@ def _claim_rules(value: object) -> tuple[str, ...]:
 
 
 OAUTH_KEYS: dict[str, Key] = {
-    "issuer": Key(_trimmed, "the provider's `iss` claim, exactly; required"),
-    "audience": Key(_audience, "names of which a token's audience must contain one; required"),
-    "audience_claim": Key(_audience_claim, "the claim with a token's audience; of several, the first that it has"),
-    "principals": Key(_claim_rules, "rules that map a claim to a user; the first match applies; required"),
-    "refuse_administrators": Key(boolean, "a name from a rule's `*` logs in no user who may change users or ACLs"),
-    "allow_unverified_email": Key(boolean, "rules also match an address that the provider marks as unverified"),
-    "jwks_url": Key(_trimmed, "URL of the provider's keys; empty = discovered from the issuer"),
-    "authority": Key(text(), "CA file that verifies the provider (PEM); empty = the system trust store"),
-    "token_file": Key(text(), "file with a bearer token for fetching the keys; empty = none"),
-    "clock_skew_ms": Key(duration(0, 3_600_000), "tolerance for a token's `exp` and `nbf` claims"),
+    "issuer": Key(_trimmed, "the provider's `iss` claim, exactly; required", EQUAL_FOR_CLIENTS),
+    "audience": Key(_audience, "names of which a token's audience must contain one; required", EQUAL_FOR_CLIENTS),
+    "audience_claim": Key(
+        _audience_claim, "the claim with a token's audience; of several, the first that it has", EQUAL_FOR_CLIENTS
+    ),
+    "principals": Key(
+        _claim_rules, "rules that map a claim to a user; the first match applies; required", EQUAL_FOR_CLIENTS
+    ),
+    "refuse_administrators": Key(
+        boolean, "a name from a rule's `*` logs in no user who may change users or ACLs", EQUAL_FOR_CLIENTS
+    ),
+    "allow_unverified_email": Key(
+        boolean, "rules also match an address that the provider marks as unverified", EQUAL_FOR_CLIENTS
+    ),
+    "jwks_url": Key(_trimmed, "URL of the provider's keys; empty = discovered from the issuer", LOCAL),
+    "authority": Key(text(), "CA file that verifies the provider (PEM); empty = the system trust store", LOCAL),
+    "token_file": Key(text(), "file with a bearer token for fetching the keys; empty = none", LOCAL),
+    "clock_skew_ms": Key(duration(0, 3_600_000), "tolerance for a token's `exp` and `nbf` claims", EQUAL_FOR_CLIENTS),
     # An alert fires when the keys are an hour old.
-    "refresh_ms": Key(duration(100, 1_800_000), "interval between fetches of the keys"),
+    "refresh_ms": Key(duration(100, 1_800_000), "interval between fetches of the keys", LOCAL),
 }
 """The keys of an `[oauth.NAME]` section."""
 
