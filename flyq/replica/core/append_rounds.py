@@ -42,7 +42,7 @@ class AppendRounds:
         self._uncommitted = 0
         self._waiting: dict[PartitionId, None] = {}
         # The rest describes the open round. Its size is 0 if there is none.
-        self._size = self._returned = self._iterations = 0
+        self._size = self._arrived = self._iterations = 0
         self._opened_at = self._collect_until = -inf
 
     @property
@@ -51,9 +51,9 @@ class AppendRounds:
         return self._size > 0
 
     def arrived(self) -> None:
-        """Count a new small request. After the round's first commit, it may be from a producer that was answered."""
-        if self._uncommitted < self._size:
-            self._returned += 1
+        """Count a new small request. At a steady rate, enough for the next round arrive while this one commits."""
+        if self._size:
+            self._arrived += 1
             self._check_progress()
 
     def wait(self, partition: PartitionId) -> None:
@@ -84,7 +84,7 @@ class AppendRounds:
 
     def _check_progress(self) -> None:
         if self.has_followers:
-            is_due = self._has_committed() and self._returned >= self._size * MOST
+            is_due = self._has_committed() and self._arrived >= self._size * MOST
         else:  # a flush has ended, and the waiting requests must not miss the next one
             is_due = self._uncommitted < self._size
         if is_due:
@@ -98,7 +98,7 @@ class AppendRounds:
         if now < self.due_at:
             return []
         if not self._size:
-            self._size, self._returned, self._iterations = self._uncommitted, 0, 0
+            self._size, self._arrived, self._iterations = self._uncommitted, 0, 0
             self._opened_at, self._collect_until = now, inf
             self.due_at = now + MAX_ROUND_SECONDS if self._size else inf
             return []

@@ -159,6 +159,23 @@ def test_producers_that_do_not_return_are_awaited_in_proportion_to_the_commit_ti
     assert broker.appended == BUSY + 2
 
 
+def test_at_a_steady_rate_a_round_ends_with_its_commit():
+    broker = Broker()
+    broker.fill(BUSY, numbers=range(3))
+    broker.produce("quiet", 3)
+    broker.fill(BUSY, "second", numbers=range(3))
+    assert broker.appended == BUSY
+    broker.commit()
+    assert broker.appended == 2 * BUSY + 1
+
+
+def test_late_commits_of_an_earlier_round_do_not_keep_the_next_from_opening(broker):
+    broker.advance(MAX_ROUND_SECONDS)
+    broker.commit()
+    broker.fill(BUSY + 1, "second")
+    assert broker.rounds.is_open and broker.appended == 2 * BUSY + 2
+
+
 def test_a_round_that_never_commits_ends(broker):
     broker.advance(MAX_ROUND_SECONDS)
     assert broker.appended == BUSY + 2 and not broker.outcomes
