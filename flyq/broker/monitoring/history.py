@@ -133,11 +133,12 @@ class History:
         with_status = {row.group for row in rows if row.usage is not Usage.STOPPED or row.hidden_wait_seconds}
         async for row in Paced(rows):
             total = totals[row.group]
-            total.add(row.records, row.seconds, committed=row.uncommitted is None)
-            if row.jobs is not None:
-                total.add_jobs(row.jobs, row.unscheduled_seconds, None if row.is_catching_up else row.wait_seconds)
-                total.failed_attempts = row.failed_attempts
-                total.add_ratios(row.retention_ratio, row.unscheduled_ratio)
+            total.add(row.records, row.age_seconds, committed=row.uncommitted is None)
+            if (queue := row.queue) is not None:
+                wait_seconds = None if row.is_catching_up else row.wait_seconds
+                total.add_jobs(queue.jobs, queue.unscheduled_age_seconds, wait_seconds)
+                total.failed_attempts = queue.failed_attempts
+                total.add_ratios(row.retention_ratio, queue.unscheduled_ratio)
             elif row.group in with_status:
                 total.add_status(row.topic, row.status)
             trend = self._trends.get((row.group, row.topic, row.partition), ())

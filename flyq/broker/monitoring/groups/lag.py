@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from flyq.broker.monitoring.groups.arrivals import Arrivals
 from flyq.broker.monitoring.groups.assumed_starts import AssumedStart, AssumedStarts
-from flyq.broker.monitoring.groups.lag_row import Lag
+from flyq.broker.monitoring.groups.lag_row import Lag, QueueLag
 from flyq.broker.monitoring.groups.missed_records import MissedRecords, is_watched
 from flyq.broker.monitoring.groups.unread_partitions import UnreadPartitions
 from flyq.broker.monitoring.groups.usage import GroupUsage, RetiredGroupsFile
@@ -278,8 +278,9 @@ class GroupLag:
             if partition.has_transactions and row.records > 1:
                 first += 1  # many clients stay before a marker, which may be much older than the next record
             most = self._arrivals.most_seconds(partition.id, first, self._context.wall_ms())
-            row.usage, row.may_restart = position.usage, position.may_restart
-            row.wait_seconds = record_wait(row.seconds, row.stored_seconds, most)
+            row.usage = position.usage
+            row.may_restart = position.may_restart
+            row.wait_seconds = record_wait(row.age_seconds, row.stored_seconds, most)
         if assumed is not None:
             if not row.records and not assumed.is_certain(partition.log_start_offset):
                 return None
@@ -287,36 +288,52 @@ class GroupLag:
         elif position.watched and offset < partition.log_start_offset:
             row.deleted_offsets = self.missed.uncounted(partition, offset)
         if position.watched and row.records:
-            row.retention_ratio = _retention_used(row.seconds, position)
+            row.retention_ratio = _retention_used(row.age_seconds, position)
         return row
 
     async def _compute_full_row(self, position: _Position) -> Lag | None:
-        group, partition, offset, queue = position.group, position.partition, position.offset, position.queue
+        partition = position.partition
         end = partition.high_watermark
-        row = await self._compute_row(group, partition, offset)
+        row = await self._compute_row(position.group, partition, position.offset)
         if row is None:
             return None
-        row.is_gaining, row.is_beyond_end = position.is_gaining, offset > partition.log_end_offset
-        if queue is None:
+        row.is_gaining = position.is_gaining
+        row.is_beyond_end = position.offset > partition.log_end_offset
+        if position.queue is None:
             return self._consumer_row(row, position)
+        return await self._queue_row(row, position, position.queue, end)
+
+    async def _queue_row(self, row: Lag, position: _Position, state: ShareState, end: int) -> Lag:
+        """Complete a queue's row, which so far describes its oldest unfinished job. `end` is the high watermark."""
+        partition = position.partition
         wall_ms = self._context.wall_ms()
-        delays = delays_of(queue, wall_ms)
-        queue = with_scheduled(offset, replace(queue, not_due=delays.not_due), wall_ms)
-        if queue.retrying:
+        delays = delays_of(state, wall_ms)
+        state = with_scheduled(position.offset, replace(state, not_due=delays.not_due), wall_ms)
+        if state.retrying:
             await asyncio.sleep(0)  # that may have read thousands of runs
-        records, jobs = backlog(row.records, end, queue)
-        delayed = await self._delayed_by_topic(partition, end - (records - queue.unfinished), end)
-        due = records - queue.dead - delays.not_due - delayed
-        undelivered = await self._compute_row(group, partition, queue.next) if queue.next > offset else row
-        age = None if undelivered is None else _undelivered_seconds(undelivered, partition)
-        wait = None if age is None else max(delays.overdue_ms / 1000, age - partition.config.share_delay_ms / 1000)
-        ratio = _retention_used(row.seconds, position) if records else 0.0
-        unscheduled = await self._compute_row(group, partition, queue.first_unscheduled) if queue.scheduled else row
-        row.unscheduled_seconds, row.unscheduled_ratio = None if unscheduled is None else unscheduled.seconds, ratio
-        if ratio > NOTICE_RATIO and _is_scheduled_before_expiry(row, position, queue, wall_ms):
-            row.unscheduled_ratio = _retention_used(row.unscheduled_seconds, position)
-        row.failed_attempts = self._failures.failed_attempts(group, wall_ms)
-        return replace(row, records=records, jobs=jobs, wait_seconds=wait, retention_ratio=ratio, due_jobs=due)
+        records, jobs = backlog(row.records, end, state)
+        assert jobs is not None
+        undelivered_jobs = records - state.unfinished
+        delayed_jobs = await self._delayed_by_topic(partition, end - undelivered_jobs, end)
+        due_jobs = records - state.dead - delays.not_due - delayed_jobs
+
+        undelivered: Lag | None = row
+        if state.next > position.offset:
+            undelivered = await self._compute_row(position.group, partition, state.next)
+        wait_seconds = _queue_wait(undelivered, delays.overdue_ms, partition)
+
+        ratio = _retention_used(row.age_seconds, position) if records else 0.0
+        unscheduled_age = row.age_seconds
+        if state.scheduled:
+            unscheduled = await self._compute_row(position.group, partition, state.first_unscheduled)
+            unscheduled_age = None if unscheduled is None else unscheduled.age_seconds
+        unscheduled_ratio = ratio
+        if ratio > NOTICE_RATIO and unscheduled_age is not None and _is_due_in_time(row, position, state, wall_ms):
+            unscheduled_ratio = _retention_used(unscheduled_age, position)
+
+        failed_attempts = self._failures.failed_attempts(position.group, wall_ms)
+        queue = QueueLag(jobs, due_jobs, unscheduled_age, unscheduled_ratio, failed_attempts)
+        return replace(row, records=records, wait_seconds=wait_seconds, retention_ratio=ratio, queue=queue)
 
     async def _delayed_by_topic(self, partition: ServedPartition, first: int, end: int) -> int:
         """Return how many offsets from `first` up to `end` wait for `share.delay.ms`, or 0 if that is unknown."""
@@ -420,23 +437,30 @@ def _partition_counts(image: MetadataImage) -> dict[int, int]:
     return {topic_id: len(topic.partitions) for topic_id, topic in image.topics_by_id.items()}
 
 
-def _undelivered_seconds(row: Lag, partition: ServedPartition) -> float | None:
-    """Return a job's age. `share.delay.ms` counts from its timestamp, unless that is beyond the tolerance (Q18)."""
-    tolerance_ms = partition.config.timestamp_tolerance_ms if partition.config.share_delay_ms else 0
-    return record_wait(row.seconds, row.stored_seconds - tolerance_ms / 1000)
+def _queue_wait(undelivered: Lag | None, overdue_ms: int, partition: ServedPartition) -> float | None:
+    """Return how long a job has been due: a retry that is `overdue_ms` late, or the first undelivered job."""
+    if undelivered is None:
+        return None
+    delay_ms = partition.config.share_delay_ms
+    # `share.delay.ms` counts from a job's timestamp, unless that is beyond the tolerance (Q18).
+    tolerance_ms = partition.config.timestamp_tolerance_ms if delay_ms else 0
+    age_seconds = record_wait(undelivered.age_seconds, undelivered.stored_seconds - tolerance_ms / 1000)
+    if age_seconds is None:
+        return None
+    return max(overdue_ms / 1000, age_seconds - delay_ms / 1000)
 
 
 def _behind(position: _Position) -> int:
     return position.partition.high_watermark - max(position.offset, position.partition.log_start_offset)
 
 
-def _is_scheduled_before_expiry(row: Lag, position: _Position, queue: ShareState, now_ms: int) -> bool:
+def _is_due_in_time(row: Lag, position: _Position, queue: ShareState, now_ms: int) -> bool:
     """Return whether a queue's oldest job only waits for a due time that `retention.ms` allows."""
     expiry_ms = position.partition.config.expiry_ms
-    if not queue.scheduled or expiry_ms is None or row.seconds is None or row.unscheduled_seconds is None:
+    if not queue.scheduled or expiry_ms is None or row.age_seconds is None:
         return False
     due_ms = first_due_ms(position.offset, queue)
-    return due_ms is not None and row.seconds * 1000 + due_ms - now_ms < expiry_ms
+    return due_ms is not None and row.age_seconds * 1000 + due_ms - now_ms < expiry_ms
 
 
 def _retention_used(age_seconds: float | None, position: _Position) -> float:

@@ -10,49 +10,61 @@ from flyq.model.reports.lag_rules import BEYOND_END, CATCHING_UP, LATE, Usage, l
 from flyq.model.reports.retention_notice import NOTICE_RATIO
 
 
+class QueueLag(Struct, gc=False, order=True):
+    """The part of a `Lag` that only a queue has."""
+
+    jobs: JobCounts
+    due_jobs: int
+    """The jobs that are running or could run now."""
+    unscheduled_age_seconds: float | None
+    """`Lag.age_seconds` without the scheduled jobs."""
+    unscheduled_ratio: float
+    """`Lag.retention_ratio` without the scheduled jobs that are due before they expire."""
+    failed_attempts: int | None
+    """Covers all of the queue's partitions on this broker."""
+
+
 class Lag(Struct, gc=False, order=True):
-    """One group's lag in one partition. `seconds` is None if unknown.
+    """One group's lag in one partition.
 
-    For a queue, `wait_seconds` is how long a job has been due without being delivered. Unlike `seconds`, it does not
-    grow because of a long job, a backoff or a delay. `due_jobs` counts the jobs that are running or could run now.
-    `unscheduled_seconds` is `seconds` without the scheduled jobs, and `unscheduled_ratio` is `retention_ratio` without
-    those that are due before they expire.
-
-    For a consumer group that has not stopped, `wait_seconds` is the `record_wait` of its next record.
-
-    `uncommitted` is the assumed start and the end of an assigned partition that has no committed offset.
-
-    `stored_seconds` is how long the next record is known to have been in the log. `is_gaining` marks a new group that
-    is running and has not stopped gaining. `failed_attempts` covers all of a queue's partitions on this broker.
+    Two times are measured for the next record: `age_seconds` by the producer's clock, and `stored_seconds` by the
+    broker's. `wait_seconds` is derived from both, and decides whether the group is late.
     """
 
     group: bytes
     topic: str
     partition: int
     records: int
-    seconds: float | None
-    jobs: JobCounts | None = None
+    age_seconds: float | None
+    """The age of the next record's timestamp, or None if that is unknown."""
+    stored_seconds: float = 0.0
+    """How long the next record is known to have been in the log."""
     wait_seconds: float | None = None
+    """For a consumer group that has not stopped, the `record_wait` of its next record. For a queue, how long a job has
+    been due without being delivered: a long job, a backoff or a delay does not add to that."""
     retention_ratio: float = 0.0
-    due_jobs: int = 0
-    unscheduled_seconds: float | None = None
-    uncommitted: tuple[int, int] | None = None
-    deleted_offsets: int = 0
-    unscheduled_ratio: float = 0.0
+    is_gaining: bool = False
+    """Whether the group is new, is running, and has not stopped reducing its lag."""
+    is_beyond_end: bool = False
+    queue: QueueLag | None = None
+
+    # The remaining fields are only for consumer groups.
     usage: Usage = Usage.STOPPED
     may_restart: bool = False
-    stored_seconds: float = 0.0
-    is_gaining: bool = False
-    is_beyond_end: bool = False
-    failed_attempts: int | None = None
+    """Whether a group that seems to be used once still has time to show that it is a service."""
+    uncommitted: tuple[int, int] | None = None
+    """The assumed start and the end of an assigned partition that has no committed offset."""
+    deleted_offsets: int = 0
 
     @property
     def status(self) -> str:
-        """A consumer group's `lag_status`. One that seems to be used once gets time to show that it is a service."""
+        """A consumer group's `lag_status`."""
         if self.usage is Usage.STOPPED or self.may_restart:
-            return lag_status(Usage.STOPPED, record_wait(self.seconds, self.stored_seconds))
+            return lag_status(Usage.STOPPED, record_wait(self.age_seconds, self.stored_seconds))
         status = lag_status(self.usage, self.wait_seconds)
-        return CATCHING_UP if status == LATE and self.is_gaining else status
+        if status == LATE and self.is_gaining:
+            return CATCHING_UP
+        return status
 
     @property
     def is_catching_up(self) -> bool:
@@ -62,18 +74,30 @@ class Lag(Struct, gc=False, order=True):
     @property
     def hidden_wait_seconds(self) -> float:
         """The wait of the next record, if it is too long although its timestamp says otherwise, or else 0."""
-        seconds = self.stored_seconds if self.jobs is None else self.wait_seconds or 0.0
-        return seconds if is_lagging(seconds) and not is_lagging(self.seconds or 0) else 0.0
+        if is_lagging(self.age_seconds or 0):
+            return 0.0
+        wait_seconds = self.stored_seconds if self.queue is None else self.wait_seconds or 0.0
+        return wait_seconds if is_lagging(wait_seconds) else 0.0
 
     def report(self) -> GroupPartitionReport | None:
         """Return what the group's offset does not show, if there is anything."""
-        notice = BEYOND_END if self.is_beyond_end else CATCHING_UP if self.is_catching_up else ""
-        ratio, wait = self.retention_ratio if self.jobs is None else 0.0, self.hidden_wait_seconds
-        if not (notice or wait or self.uncommitted or self.deleted_offsets or ratio > NOTICE_RATIO):
+        notice = self._notice()
+        wait_seconds = self.hidden_wait_seconds
+        ratio = self.retention_ratio if self.queue is None else 0.0  # a queue's ratio is part of its `GroupTrend`
+        if not (notice or wait_seconds or self.uncommitted or self.deleted_offsets or ratio > NOTICE_RATIO):
             return None
-        report = GroupPartitionReport(self.group, self.topic, self.partition, wait_seconds=wait, notice=notice)
-        report.retention_ratio, report.deleted_offsets = ratio, self.deleted_offsets
+        report = GroupPartitionReport(self.group, self.topic, self.partition, wait_seconds=wait_seconds, notice=notice)
+        report.retention_ratio = ratio
+        report.deleted_offsets = self.deleted_offsets
         if self.uncommitted:
-            report.lag, report.lag_seconds = self.records, self.seconds
+            report.lag = self.records
+            report.lag_seconds = self.age_seconds
             report.start, report.end = self.uncommitted
         return report
+
+    def _notice(self) -> str:
+        if self.is_beyond_end:
+            return BEYOND_END
+        if self.is_catching_up:
+            return CATCHING_UP
+        return ""

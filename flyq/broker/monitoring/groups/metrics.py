@@ -51,22 +51,22 @@ class GroupMetrics:
         for number, row in enumerate(self._lag.rows):
             labels = _labels(row)
             lag.add(labels, row.records)
-            if row.seconds is not None:
-                seconds.add(labels, row.seconds)
-            if row.jobs is not None:
-                due.add(labels, row.due_jobs)
-                scheduled.add(labels, row.jobs.scheduled)
-                at_limit.add(labels, int(row.jobs.at_limit))
+            if row.age_seconds is not None:
+                seconds.add(labels, row.age_seconds)
+            if row.queue is not None:
+                due.add(labels, row.queue.due_jobs)
+                scheduled.add(labels, row.queue.jobs.scheduled)
+                at_limit.add(labels, int(row.queue.jobs.at_limit))
                 retention.add(labels, row.retention_ratio)
                 for state in JOB_STATES:
-                    jobs.add((*labels, state), getattr(row.jobs, state))
+                    jobs.add((*labels, state), getattr(row.queue.jobs, state))
                 if row.wait_seconds is not None:
                     wait.add(labels, row.wait_seconds)
             if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                 yield None
         yield from (series.snapshot() for series in (lag, seconds, jobs, due, scheduled, at_limit, wait, retention))
         yield single_snapshot("flyq_consumer_group_lag_left_out", self._lag.left_out)
-        yield _left_out("lag_seconds", sum(row.seconds is None for row in self._lag.rows))
+        yield _left_out("lag_seconds", sum(row.age_seconds is None for row in self._lag.rows))
         yield from self._topic_metrics()
         yield from self._group_metrics()
 
@@ -81,8 +81,8 @@ class GroupMetrics:
             labels = group_text(row.group), row.topic
             if row.is_catching_up:
                 catching_up[labels] = 1
-            if row.jobs is not None:
-                unscheduled[labels] = max(unscheduled.get(labels, 0.0), row.unscheduled_ratio)
+            if row.queue is not None:
+                unscheduled[labels] = max(unscheduled.get(labels, 0.0), row.queue.unscheduled_ratio)
             else:
                 ratios[labels] = max(ratios.get(labels, 0.0), row.retention_ratio)
                 if row.usage is not Usage.STOPPED:

@@ -4,6 +4,7 @@ from collections import Counter
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec.structs import replace
 
 from flyq.broker.monitoring.groups.lag import GroupLag
 from flyq.broker.monitoring.groups.metrics import GroupMetrics
@@ -100,7 +101,10 @@ class Site:
         trends = await history.group_trends(rows)
         facts = Facts(
             groups=[GroupListing(b"g", "stable", len(self.group.members), len(self.group.offsets))],
-            lagging=[PartitionLag(b"g", "orders", it.partition, 0, it.records, it.seconds, it.jobs) for it in rows],
+            lagging=[
+                PartitionLag(b"g", "orders", it.partition, 0, it.records, it.age_seconds, it.queue and it.queue.jobs)
+                for it in rows
+            ],
             queues=[it for it in trends if it.jobs],
             consumer_groups=[it for it in trends if not it.jobs],
             group_partitions=await self.lag.reports(rows, set()),
@@ -306,3 +310,14 @@ def test_a_queue_is_failing_only_with_several_jobs_and_on_every_leader(jobs, oth
         total.add_trend(GroupTrend(b"g", 1, jobs=JobCounts(), failed_attempts=attempts))
     total.expect(2, 0)
     assert total.is_failing == is_failing
+
+
+async def test_a_new_queue_whose_workers_have_stopped_is_not_catching_up(site, history):
+    for offset in range(3):
+        site.commit("queue", offset, 0)
+        await site.wait()
+    assert await site.severities() == [INFO]
+    site.group = replace(site.group, members=PersistentMap([]))
+    site._publish()
+    assert await site.severities() == [WARNING]
+    assert site.metric("flyq_consumer_group_catching_up") == []

@@ -183,7 +183,7 @@ async def test_an_offset_that_stays_is_looked_up_once(world: Any, lag: GroupLag,
     world.configure(wall_ms=lambda: NOW + 500)
     await lag.refresh()
     assert len(partition.reads) <= 2
-    assert [row.seconds for row in lag.rows] == [1.5, 1.5]
+    assert [row.age_seconds for row in lag.rows] == [1.5, 1.5]
     await asyncio.gather(*(lag.refresh() for _ in range(5)))
     assert len(partition.reads) <= 2
 
@@ -198,7 +198,7 @@ async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatc
     committed(world, **{f"g{n}": {(1, 0): n} for n in range(8)})
     await lag.refresh()
     assert (len(lag.rows), lag.left_out, len(lag._timestamp_cache)) == (5, 3, 1)
-    assert sum(row.seconds is None for row in lag.rows) == 3
+    assert sum(row.age_seconds is None for row in lag.rows) == 3
     reported = {snapshot.name: len(snapshot.samples) for snapshot in metrics(lag).snapshots() if snapshot is not None}
     assert reported == {
         "flyq_queue_due_jobs": 0, "flyq_queue_scheduled_jobs": 0,
@@ -219,7 +219,7 @@ async def test_each_group_gets_a_read_before_any_gets_two(world, lag, make_parti
         records(make_partition(1, number), *[NOW - 1_000] * 5)
     committed(world, a={(1, 0): 3, (1, 1): 0}, b={(1, 0): 1, (1, 1): 4})
     await lag.refresh()
-    assert [row.seconds for row in rows(lag)] == [None, 1.0, 1.0, None]
+    assert [row.age_seconds for row in rows(lag)] == [None, 1.0, 1.0, None]
 
 
 def samples(snapshots: Any, name: str) -> dict[tuple[str, ...], float]:
