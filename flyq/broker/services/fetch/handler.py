@@ -89,7 +89,9 @@ class FetchHandler:
         max_bytes = message.max_bytes if message.max_bytes < MAX_FETCH_BYTES else MAX_FETCH_BYTES
         if max_bytes > (size_limit := self._context.response_size_limit()):
             max_bytes = size_limit
-        reader = Reader(message.formats, not message.read_uncommitted, type(message) is KafkaFetchRequest)
+        committed_only = not message.read_uncommitted
+        is_kafka = type(message) is KafkaFetchRequest
+        reader = Reader(message.formats, committed_only, is_kafka)
         if message.session_id and message.session_epoch in (NO_SESSION, NEW_SESSION):
             self._sessions.close(request.peer, message.session_id)
         if message.uses_session:
@@ -105,12 +107,14 @@ class FetchHandler:
 
     def _start(self, request: ServiceRequest[FetchRequest], slots: SlotSet, max_bytes: int) -> _Outcome:
         message = request.message
-        source, reduced = self._source, max_bytes < message.max_bytes
+        source = self._source
         wait_ms = message.max_wait_ms if message.max_wait_ms < MAX_WAIT_MS else MAX_WAIT_MS
         min_bytes = message.min_bytes if message.min_bytes < MAX_MIN_BYTES else MAX_MIN_BYTES
+        is_reduced = max_bytes < message.max_bytes
         if len(message.partitions) > 1 and self._has_read_quota(request.peer):
-            reduced = True  # the listener lowers `message.max_bytes` for the quota
-        limits = FetchLimits(min_bytes, max_bytes, reduced, not wait_ms and not message.uses_session)
+            is_reduced = True  # the listener lowers `message.max_bytes` for the quota
+        awaits_disk = not wait_ms and not message.uses_session
+        limits = FetchLimits(min_bytes, max_bytes, is_reduced, awaits_disk)
         if wait_ms == SKIP_SLOW_WAIT_MS and not min_bytes:
             wait_ms = 0
         if slots.changed:
@@ -119,14 +123,18 @@ class FetchHandler:
         return WaitingFetch(source, self._scheduler, slots, limits, request.peer).start(wait_ms, lacks_memory)
 
     def _fetch_in_session(self, request: ServiceRequest[FetchRequest], reader: Reader, max_bytes: int) -> _Outcome:
-        message, acls, now = request.message, self._context.image().security, self._loop.time()
+        message = request.message
+        acls = self._context.image().security
+        now = self._loop.time()
         slots: SlotSet | None
         if message.session_epoch == NEW_SESSION:
             slots = self._sessions.create(request.peer, message, reader, acls, now)
-            if slots is None:
+            if slots is None:  # the cache has declined, so the fetch runs without a session
                 slots = SlotSet(reader, message.partitions)
-        elif (slots := self._sessions.resume(request.peer, message, reader, acls, now)) is None:
-            return Reply(FetchResponse([]))
+        else:
+            slots = self._sessions.resume(request.peer, message, reader, acls, now)
+            if slots is None:  # the request has removed the session's last partition
+                return Reply(FetchResponse([]))
         if message.rack or slots.location is not None:
             slots.relocate(self._source.racks.locate(message.rack, request.peer, reader.kafka))
         if slots.changed:
@@ -148,7 +156,8 @@ class FetchHandler:
                 self._require("fetch", request, ((Operation.READ, ResourceKind.TOPIC, topic_id),))
             except FlyqError as error:
                 denials[topic_id] = error.with_traceback(None)
-        slot.error, slot.checked = denials[topic_id], True
+        slot.error = denials[topic_id]
+        slot.checked = True
 
 
 async def _fetch_backwards(
@@ -161,7 +170,8 @@ async def _fetch_backwards(
     """
     results: list[FetchResult] = []
     payload: list[Buffer] = []
-    remaining_bytes, pacer = max_bytes, source.converter.pacer
+    remaining_bytes = max_bytes
+    pacer = source.converter.pacer
     for fetch_partition in message.partitions:
         try:
             partition = source.partition(fetch_partition)
@@ -178,7 +188,8 @@ async def _fetch_backwards(
                 )
             size = sum(map(len, batches))
             if payload and size > min(remaining_bytes, partition_limit(fetch_partition, size)):
-                batches, size, remaining_bytes = [], 0, 0
+                batches = []
+                size = remaining_bytes = 0
             results.append(source.success_result(fetch_partition, partition, reader, size))
         except FlyqError as error:
             results.append(source.error_result(fetch_partition, error))

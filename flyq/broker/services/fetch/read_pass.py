@@ -48,29 +48,35 @@ class ReadPass:
     """
 
     __slots__ = (
-        "_converted", "_discarded", "_first", "_further_reads", "_limits", "_peer", "_pending", "_set",
+        "_converted", "_discarded", "_further_reads", "_limits", "_peer", "_pending", "_postponed", "_set",
         "_slow_topics", "_slow_waits", "_source", "_unread", "_urgent", "overdue", "total",
     )  # fmt: skip
 
     def __init__(
-        self, source: FetchSource, slots: SlotSet, limits: FetchLimits, peer: Peer, counted: int, rotate: bool
+        self, source: FetchSource, slots: SlotSet, limits: FetchLimits, peer: Peer, dropped_bytes: int, rotate: bool
     ) -> None:
-        """`rotate` starts at the partition that has been left out longest."""
+        """Earlier passes have read `dropped_bytes`. `rotate` starts at the partition that was left out longest."""
         self._source = source
         self._set = slots
         self._limits = limits
         self._peer = peer
-        self.total = counted
-        self._slow_waits = self._converted = self._discarded = 0
-        self._slow_topics: tuple[int, ...] = ()  # the topic id of each slow read
-        self._further_reads = 0 if counted else MAX_FURTHER_READS  # with `counted`, everything is read again anyway
+        self.total = dropped_bytes
         self.overdue = False
+        self._converted = 0  # bytes, before compression
+        self._discarded = 0  # bytes
+        self._slow_waits = 0
+        self._slow_topics: tuple[int, ...] = ()  # the topic id of each slow read
+        self._further_reads = 0 if dropped_bytes else MAX_FURTHER_READS  # dropped records are all read again anyway
         self._urgent = False  # waiting would not improve the response
         self._pending: tuple[asyncio.Future[Any], bool] | None = None  # the current slot's work, and if it is a scan
+
         unread = slots.to_read()
-        first = self._first = source.left_out.pop_oldest(unread) if rotate else 0
-        self._unread = unread[first:] + unread[:first] if first else unread
-        self._unread.reverse()
+        first = source.left_out.pop_oldest(unread) if rotate else 0
+        if first:
+            unread = unread[first:] + unread[:first]
+        unread.reverse()
+        self._unread = unread  # a stack: the next slot is the last
+        self._postponed = first  # how many slots the rotation has moved to the bottom of that stack
 
     def run(self) -> asyncio.Future[Any] | ReadPacer | None:
         """Read as far as possible. Return None at the end, or else what to wait for before the next call."""
@@ -83,7 +89,8 @@ class ReadPass:
                 try:
                     blocker = self._read(slot) if self._pending is None else self._take_pending(slot)
                 except FlyqError as error:
-                    slot.error, self._urgent = error, True
+                    slot.error = error
+                    self._urgent = True
                     continue
                 if blocker is not None:
                     unread.append(slot)
@@ -92,8 +99,10 @@ class ReadPass:
 
     def is_ready(self) -> bool:
         """Return whether the fetch should respond after this pass, instead of waiting for more records."""
-        if self._urgent or not self.total:
-            return self._urgent
+        if self._urgent:
+            return True
+        if not self.total:
+            return False
         if self.total >= self._limits.min_bytes or self._converted >= RESPONSE_BYTES:
             return True
         read = [slot for slot in self._set.changed if slot.size]
@@ -114,7 +123,9 @@ class ReadPass:
         return (slot.partition.has_transactions or capped) and slot.unread_records() > 0
 
     def _read(self, slot: Slot) -> asyncio.Future[Any] | ReadPacer | None:
-        wanted, partition, converter = slot.wanted, slot.partition, self._source.converter
+        wanted = slot.wanted
+        partition = slot.partition
+        converter = self._source.converter
         assert partition is not None  # otherwise the slot has an error
         if self.total and not self._has_room(slot):
             return None
@@ -133,18 +144,19 @@ class ReadPass:
             slot.read_in_epoch = partition.leader_epoch
             if slot.download is not None:
                 slot.set_download(None)
+            last_epoch = NO_EPOCH if slot.size else wanted.last_epoch  # only the first read checks for divergence
+            room = self._room(slot)
             result = converter.read(
-                partition, self._set.reader, slot.next_offset, self._room(slot), wanted.leader_epoch,
-                NO_EPOCH if slot.size else wanted.last_epoch, self._peer,
-            )  # fmt: skip
+                partition, self._set.reader, slot.next_offset, room, wanted.leader_epoch, last_epoch, self._peer
+            )
             if not isinstance(result, DiskRead):
                 slot.watch()
                 if not isinstance(result, Download):
                     return self._take(slot, partition, result)
                 slot.set_download(result)  # the other partitions do not wait for it (U10)
                 return None
-            slow = max(self._slow_waits, self._slow_topics.count(wanted.topic_id))
-            may_start = slow < MAX_SLOW_READS and not (self.overdue and self.total)
+            slow_reads = max(self._slow_waits, self._slow_topics.count(wanted.topic_id))
+            may_start = slow_reads < MAX_SLOW_READS and not (self.overdue and self.total)
             slot.set_disk_read(self._source.disk_reads.share(result, may_start))
         elif not slot.disk_read.future.done():
             self._slow_waits += 1
@@ -205,7 +217,8 @@ class ReadPass:
 
     def _take_pending(self, slot: Slot) -> asyncio.Future[Any] | None:
         assert self._pending is not None and slot.partition is not None
-        (future, scanned), self._pending = self._pending, None
+        future, scanned = self._pending
+        self._pending = None
         if future.cancelled():
             raise BrokerShuttingDown
         return self._take(slot, slot.partition, future.result(), scanned)
@@ -232,33 +245,37 @@ class ReadPass:
         return None
 
     def _add(self, slot: Slot, read: Read) -> None:
-        size, limits = len(read.data), self._limits
-        if (self.total or self._first) and not self._fits(slot, size):
+        size = len(read.data)
+        limits = self._limits
+        if (self.total or self._postponed) and not self._fits(slot, size):
             if self.total:
                 self._discard(slot, size)
                 return
-            if self._first <= len(self._unread):
+            if self._postponed <= len(self._unread):
                 # This batch must be the first of the response, so the partitions before it get nothing.
-                self._leave_out(*reversed(self._unread[: self._first]))
-                del self._unread[: self._first]
+                self._leave_out(*reversed(self._unread[: self._postponed]))
+                del self._unread[: self._postponed]
                 self._urgent = True
         if isinstance(read, ConvertedRead) and not self._count_conversion(slot, read.plain_size):
             return
-        aborted, offsets = self._set.reader.aborted_in(read.data), read.next_offset - slot.next_offset
+        aborted = self._set.reader.aborted_in(read.data)
+        offset_count = read.next_offset - slot.next_offset
         if len(slot.data):
             assert isinstance(slot.data, bytearray)
             slot.data += read.data
             slot.aborted = [*slot.aborted, *aborted]
         else:
-            slot.data, slot.aborted = read.data, aborted
+            slot.data = read.data
+            slot.aborted = aborted
         slot.size += size
         slot.next_offset = read.next_offset
-        total = self.total = self.total + size + ABORTED_ENTRY_BYTES * len(aborted)
+        self.total += size + ABORTED_ENTRY_BYTES * len(aborted)
+        total = self.total
         if total >= limits.max_bytes:
             self._end(rotate=limits.reduced)
         elif total >= _LARGE_RESPONSE_BYTES and total + size // 2 >= limits.max_bytes and self._set.incremental:
             self._end()  # the next partition probably has equally large batches, which would be discarded
-        elif offsets >= MAX_READ_BATCHES and self._further_reads > 0 and self._was_capped(slot, read):
+        elif offset_count >= MAX_READ_BATCHES and self._further_reads > 0 and self._was_capped(slot, read):
             self._further_reads -= 1 + self._source.converter.pacer.queued
             self._unread.insert(0, slot)
             if slot.data is read.data:  # other fetches may share it
@@ -286,7 +303,8 @@ class ReadPass:
         return True
 
     def _discard(self, slot: Slot, size: int) -> None:
-        limits, self._urgent = self._limits, True
+        limits = self._limits
+        self._urgent = True
         if not slot.size and size > min(partition_limit(slot.wanted, size), limits.max_bytes):
             self._source.left_out.add(slot.wanted, size)
         elif limits.reduced:

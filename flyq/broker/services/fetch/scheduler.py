@@ -63,7 +63,8 @@ class FetchScheduler:
             self.loop.call_soon(self._resume)
 
     def _resume(self) -> None:
-        woken, read_bytes = self._woken, 0
+        woken = self._woken
+        read_bytes = 0
         try:
             with self._sharing_reads() if len(woken) > 1 else nullcontext():
                 while woken and read_bytes < _BYTES_PER_ITERATION:
@@ -76,7 +77,8 @@ class FetchScheduler:
 
     def set_timeout(self, fetch: Sleeper, wait_ms: int) -> Deadlines:
         """Call `fetch.time_out` after `wait_ms`. To cancel, remove the fetch from the returned mapping."""
-        deadlines, loop = self._deadlines.get(wait_ms), self.loop
+        deadlines = self._deadlines.get(wait_ms)
+        loop = self.loop
         if deadlines is None:
             deadlines = self._deadlines[wait_ms] = {}
             loop.call_later(wait_ms / 1000, self._expire, wait_ms)
@@ -85,7 +87,8 @@ class FetchScheduler:
 
     def _expire(self, wait_ms: int) -> None:
         loop = self.loop
-        deadlines, due = self._deadlines[wait_ms], loop.time() + _TIMER_RESOLUTION_SECONDS / 2
+        deadlines = self._deadlines[wait_ms]
+        due = loop.time() + _TIMER_RESOLUTION_SECONDS / 2
         expired = []
         for fetch, deadline in deadlines.items():
             if deadline > due:

@@ -67,7 +67,8 @@ class FetchSessionCache:
             raise FetchSessionNotFound("a fetch session cannot mix topic names and topic ids", {"topic_ids": True})
         if session.fetch is not None:
             _supersede(session)
-        session.used_at, before = now, len(session.slots)
+        session.used_at = now
+        before = len(session.slots)
         session.update(message, reader, acls, peer.scopes)
         size = len(session.slots)
         if size != before:

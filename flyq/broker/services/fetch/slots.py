@@ -88,7 +88,8 @@ class Slot:
         owner = self.owner
         owner.changed[self] = None
         if owner.fetch is None:
-            self.idle, self.partition = False, None  # see `changed`, which is no longer called
+            self.idle = False
+            self.partition = None  # see `changed`, which is no longer called
         elif (stable if owner.reader.committed else watermark) > self.next_offset:
             self.idle = False
             owner.fetch.wake()
@@ -124,7 +125,10 @@ class Slot:
 
     def move(self, wanted: FetchPartition, caught_up: bool) -> None:
         """Take a session's new request for the partition. `caught_up` means that a read would find nothing."""
-        self.wanted, self.next_offset, self.served_to, self.idle = wanted, wanted.offset, None, caught_up
+        self.wanted = wanted
+        self.next_offset = wanted.offset
+        self.served_to = None
+        self.idle = caught_up
         if caught_up:
             self.owner.changed.pop(self, None)
         else:
@@ -164,13 +168,18 @@ class Slot:
     def drop_data(self) -> None:
         """Keep only the size of what was read, and continue reading if there are more records and room for them."""
         if len(self.data):
-            self.data, self.aborted = b"", ()
+            self.data = b""
+            self.aborted = ()
             if self.size < self.wanted.max_bytes and self.unread_records() > 0:
                 self.idle = False
 
     def rewind(self) -> None:
         """Discard what was read."""
-        self.next_offset, self.data, self.aborted, self.size, self.idle = self.wanted.offset, b"", (), 0, False
+        self.next_offset = self.wanted.offset
+        self.data = b""
+        self.aborted = ()
+        self.size = 0
+        self.idle = False
         if self.disk_read is not None:
             self.set_disk_read(None)
         if self.download is not None:
@@ -264,7 +273,8 @@ class SlotSet:
 
     def end_fetch(self) -> None:
         """Release what the fetch held, whether or not it has responded."""
-        self.fetch, self.has_downloads = None, False
+        self.fetch = None
+        self.has_downloads = False
         for slot in self.changed:
             if slot.partition is not None:
                 slot.partition.watchers.pop(slot, None)

@@ -59,7 +59,8 @@ class FetchSource:
 
     def find_partitions(self, slots: SlotSet) -> None:
         """Give each changed slot its partition or an error. A slot at its partition's end needs no read."""
-        reader, location = slots.reader, slots.location
+        reader = slots.reader
+        location = slots.location
         for slot in slots.changed:
             slot.served_to = None  # this fetch may see changes and then be cancelled
             if slot.error is None:  # otherwise authorization has failed
@@ -78,7 +79,9 @@ class FetchSource:
         """Build the reply from what the slots hold. With `share_as`, other fetches may use its results."""
         if slots.location is not None and slots.location.is_local:
             self.racks.before_reply(slots)
-        reported, results, payload = slots.to_report(), [], []
+        reported = slots.to_report()
+        results = []
+        payload = []
         for slot in reported:
             if slot.size:  # data read before an error is valid; the next fetch reports the error
                 payload.append(slot.data)

@@ -30,7 +30,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
     """The future of a fetch's reply. The fetch is sleeping, waiting to continue `_pass`, or done."""
 
     __slots__ = (
-        "_counted", "_deadlines", "_expired", "_limits", "_listener", "_pass", "_peer", "_scheduler", "_slots",
+        "_deadlines", "_dropped_bytes", "_expired", "_limits", "_listener", "_pass", "_peer", "_scheduler", "_slots",
         "_source", "_woken",
     )  # fmt: skip
 
@@ -45,14 +45,16 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         self._limits = limits
         self._peer = peer
         self._pass: ReadPass | None = None
-        self._counted = 0  # the bytes that were read and dropped
-        self._woken = self._expired = False
+        self._dropped_bytes = 0  # read, but too few for a response, and so dropped for the wait
+        self._woken = False  # the scheduler will call `read_again`
+        self._expired = False  # the fetch no longer waits for new records
         self._deadlines: Deadlines | None = None
         slots.fetch = self
 
     def start(self, wait_ms: int, lacks_memory: bool) -> Reply[FetchResponse] | WaitingFetch:
         """Return the reply if it is available immediately, and otherwise this future."""
-        slots, self._expired = self._slots, not wait_ms
+        slots = self._slots
+        self._expired = not wait_ms
         if not slots.changed:
             if not (wait_ms and slots.partition_count()):
                 self._respond()
@@ -84,14 +86,15 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             return 0
         if self._slots.location is not None and self._pass is None:
             self._source.racks.route(self._slots, self._slots.location)
-        return self._read(may_share=self._pass is None and not self._counted and self._source.may_share())
+        is_unread = self._pass is None and not self._dropped_bytes
+        return self._read(may_share=is_unread and self._source.may_share())
 
     def time_out(self) -> None:
         """See `Sleeper`."""
         self._expired = True
         if self._pass is not None:
             self._pass.overdue = True
-        elif self._counted or self._limits.awaits_disk or (self._slots.changed and self._slots.has_unread()):
+        elif self._dropped_bytes or self._limits.awaits_disk or (self._slots.changed and self._slots.has_unread()):
             self.wake()
         else:
             self._respond()
@@ -105,13 +108,15 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         try:
             share_as = None
             if may_share:
-                share_as = key_of(self._slots, slots := self._slots.to_read(), self._limits)
+                changed = self._slots.to_read()
+                share_as = key_of(self._slots, changed, self._limits)
                 if share_as is not None and (known := self._source.shared.get(share_as)) is not None:
-                    self._settle(self._source.shared_reply(self._slots, slots, known))
+                    self._settle(self._source.shared_reply(self._slots, changed, known))
                     return sum(map(len, known.payload))
-            read = self._pass = self._pass or ReadPass(
-                self._source, self._slots, self._limits, self._peer, self._counted, rotate
-            )
+            read = self._pass
+            if read is None:
+                read = ReadPass(self._source, self._slots, self._limits, self._peer, self._dropped_bytes, rotate)
+                self._pass = read
             before = read.total
             blocker = read.run()
             if blocker is None:
@@ -130,29 +135,38 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
 
     def _after_pass(self, read: ReadPass, share_as: Key | None) -> int:
         """Respond or sleep. Return the number of bytes that were read again."""
-        may_wait = self._slots.has_downloads and not self._expired
-        # Remote records take the cache's room that the download may need, and could be dropped during the wait.
-        may_wait = may_wait and (self._counted > 0 or not self._slots.has_remote_records())
-        if may_wait and read.total and self._limits.min_bytes and self._slots.awaits_download():
-            self._counted = read.total
+        if self._slots.has_downloads and self._should_await_download(read):
+            self._dropped_bytes = read.total
             self._slots.drop_data()
             return 0
         is_ready = read.is_ready()
-        if not is_ready and (
-            not self._expired or (self._limits.awaits_disk and not read.total and self._slots.is_reading())
-        ):
+        if not is_ready and (not self._expired or self._should_await_disk(read)):
             if read.total:
-                self._counted = read.total
+                self._dropped_bytes = read.total
                 self._slots.drop_data()
             if self._slots.has_unread():
                 self.wake()
-        elif self._counted:
-            self._counted, self._expired = 0, True
+            return 0
+        if self._dropped_bytes:  # the response needs those records too, so one more pass reads everything
+            self._dropped_bytes = 0
+            self._expired = True
             self._slots.rewind()
             return self._read()
-        else:
-            self._respond(share_as if is_ready else None)
+        self._respond(share_as if is_ready else None)
         return 0
+
+    def _should_await_download(self, read: ReadPass) -> bool:
+        """Return whether to hold back the records of this pass until another partition's download ends (U10)."""
+        if self._expired or not read.total or not self._limits.min_bytes:
+            return False
+        # Remote records take the cache's room that the download may need, and could be dropped during the wait.
+        if not self._dropped_bytes and self._slots.has_remote_records():
+            return False
+        return self._slots.awaits_download()
+
+    def _should_await_disk(self, read: ReadPass) -> bool:
+        """Return whether an expired fetch keeps waiting, because a response without records could mislead."""
+        return self._limits.awaits_disk and not read.total and self._slots.is_reading()
 
     def _on_turn(self) -> None:
         self._source.converter.pacer.charge_bytes(self.read_again())
