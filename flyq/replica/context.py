@@ -70,7 +70,7 @@ class ReplicaContext:
         """Metric: transactions that a new leader aborted because the metadata did not show their outcome (T11)."""
         self.disk_reserve = disk_reserve
         self.maintenance_requested = asyncio.Event()
-        """Set to start the next housekeeping round immediately."""
+        """Set to start the next housekeeping run immediately."""
         self.remote = remote
         # `RunningBroker` assigns these two, because both are built from the partitions, which need this context.
         self.before_retention: Callable[[PartitionId, int], Awaitable[Callable[[], None]]] | None = None

@@ -363,10 +363,10 @@ class PartitionManager:
         return {"compaction": self.compactor.backlog, "indexing": self.indexer.backlog}
 
     async def housekeeping(self) -> None:
-        """Run one round of log maintenance, and retry failed directory changes."""
+        """Run the log maintenance once, and retry failed directory changes."""
         self._drop_quarantined()
         await self._maintainer.run_pass(self.directory.online.values())
-        await self.compactor.maybe_start_round(list(self.partitions))
+        await self.compactor.maybe_start_cycle(list(self.partitions))
         try:
             await self._log_dirs.retry()
             await self._log_dirs.clear_redundant_tails(self.directory.online.values())

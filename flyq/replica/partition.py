@@ -40,7 +40,7 @@ from flyq.replica.tiered_partition import TieredPartition
 from flyq.storage.compaction.cleaner import PreparedSwap
 
 REINDEX_SECONDS = 1.0
-"""Reindexing time per partition and housekeeping round. Limited because partitions are processed one at a time."""
+"""Reindexing time per partition and housekeeping run. Limited because partitions are processed one at a time."""
 MANY_PRODUCERS = 100
 """Housekeeping yields to the event loop before a partition with more producers, because it may have to visit each."""
 

@@ -14,8 +14,8 @@ from flyq.storage.datadir.set_aside import SetAsideTail
 from flyq.storage.log.log import Log
 from flyq.storage.tools.offline import load_state, read_batches
 
-ROUND_BYTES = 32 * MIB
-"""How much of the logs one round reads, for all tails together."""
+STEP_BYTES = 32 * MIB
+"""How much of the logs one step reads, for all tails together."""
 MAX_TAIL_BYTES = 64 * MIB
 MAX_TAIL_BATCHES = 100_000
 """A larger tail is not searched for, and stays reported. These bound the time and memory of a search."""
@@ -87,7 +87,7 @@ class TailSearches:
         self._searches: dict[SetAsideTail, TailSearch] = {}
 
     def advance(self, tails: Sequence[SetAsideTail], logs: Mapping[tuple[str, int], Log]) -> list[SetAsideTail]:
-        """Run one round, and return the tails that were found. `logs` is keyed by topic name and partition."""
+        """Take one step, and return the tails that were found. `logs` is keyed by topic name and partition."""
         previous, self._searches, found = self._searches, {}, []
         for tail in tails:
             if (log := logs.get((tail.topic, tail.partition))) is None:
@@ -95,7 +95,7 @@ class TailSearches:
             search = previous.get(tail)
             if search is None or search.log is not log:
                 search = TailSearch(self._fs, tail, log)
-            if search.advance(max(ROUND_BYTES // len(tails), 64 * KIB)):
+            if search.advance(max(STEP_BYTES // len(tails), 64 * KIB)):
                 found.append(tail)
             else:
                 self._searches[tail] = search

@@ -108,7 +108,7 @@ class SlowBrokerMonitor:
             self._stops.record(shared.me, shared.incarnation)
             self._send_report(shared, now)
         self._readmit(driver, now)
-        return awaited_brokers(shared.image, shared.me, shared.stopping, shared.returned)
+        return awaited_brokers(shared.image, shared.me, shared.stopping, shared.demotion_cancelled)
 
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> CallResponse:
         """Handle REPORT_DELAYS. Raises `InvalidRequest`."""
@@ -153,7 +153,7 @@ class SlowBrokerMonitor:
         return self._created_since_0_9 if self._context.auto_demote is None else self._context.auto_demote
 
     def _readmit(self, driver: ReplicationDriver, now: float) -> None:
-        driver.readmit(self._stops.brokers(driver.shared.image), self._suspensions.returned(now))
+        driver.readmit(self._stops.brokers(driver.shared.image), self._suspensions.cancelled(now))
 
     def _report(self, shared: ReplicationState, now: float) -> None:
         usage = Usage(process_time(), *self._context.client_bytes())

@@ -35,7 +35,7 @@ _MAX_RESPONSE_BYTES = 4 * MIB
 _MAX_TOTAL_BYTES = 64 * MIB
 """`measure_lag` stops after fetching this many bytes. Timestamps that have not been found by then stay unknown."""
 _MAX_DECOMPRESSED_BYTES = 32 * MIB
-_MAX_ROUNDS = 100
+_MAX_STEPS = 100
 
 
 class Lag(msgspec.Struct, frozen=True):
@@ -119,7 +119,7 @@ async def _count_without_reading(
 
 
 class _LagQuery:
-    """Runs the searches of one isolation level. Each round fetches one batch for every unfinished search."""
+    """Runs the searches of one isolation level. Each step fetches one batch for every unfinished search."""
 
     def __init__(
         self, cluster: Cluster, searches: Mapping[TopicPartition, LagSearch], times: bool, read_uncommitted: bool
@@ -134,7 +134,7 @@ class _LagQuery:
 
     async def run(self, deadline: float) -> None:
         """Advance the searches as far as possible until `deadline`, in event loop time."""
-        for _ in range(_MAX_ROUNDS):
+        for _ in range(_MAX_STEPS):
             remaining = [
                 tp
                 for tp, search in self._searches.items()

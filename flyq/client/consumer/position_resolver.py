@@ -20,7 +20,7 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import AT_EARLIEST
 
-_LOOKUP_SECONDS = 5.0  # timeout of one round of offset lookups; partitions without a result are retried
+_LOOKUP_SECONDS = 5.0  # timeout of one attempt to look up offsets; partitions without a result are retried
 
 
 class PositionResolver:

@@ -368,7 +368,7 @@ class Leader:
             # With fewer than min.insync.replicas members, the high watermark waits anyway.
             is_wanted = len(isr) >= self.min_insync and needs_demoted(lasting, self.min_insync)
         else:
-            is_wanted = broker in shared.returned and behind_seconds <= PROPOSAL_DELAY_SECONDS
+            is_wanted = broker in shared.demotion_cancelled and behind_seconds <= PROPOSAL_DELAY_SECONDS
         return (
             (is_close or is_wanted)
             and now.seconds - self.isr_proposer.withdrawn_at > LAG_SECONDS

@@ -21,14 +21,16 @@ CAUSE_FACTOR = 3
 """Flushes or timers explain a delay if they take `CAUSE_SECONDS`, and this multiple of the other brokers' time."""
 
 
-class Comparison:
+class DelayComparison:
     """`reports` has the report of `broker`, and those of at least two others.
 
     `earlier` is a recent value of `others_delay`. A slow leader can block producers, which leaves the others idle.
     """
 
     def __init__(self, broker: int, reports: Mapping[int, DelayReport], earlier: float | None) -> None:
-        self.broker, self.reports, self._own = broker, reports, reports[broker]
+        self.broker = broker
+        self.reports = reports
+        self._own = reports[broker]
         self.others = {other: report for other, report in reports.items() if other != broker}
         self.delay = self._delay()
         """The delay that the broker adds to writes, or None without samples."""

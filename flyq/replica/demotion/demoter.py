@@ -23,16 +23,17 @@ class Demoter:
     """The decisions of the controller, whose id is `me`."""
 
     def __init__(self, me: int, suspensions: Suspensions) -> None:
-        self._me, self._suspensions = me, suspensions
+        self._me = me
+        self._suspensions = suspensions
         self._proposed_at = self._handed_over_at = -inf
 
     def back_off(self, image: MetadataImage, now: float) -> bool:
-        """Suspend every broker's automatic demotion, because the mark has only moved the delay. That ends the mark.
+        """Suspend every broker's automatic demotion, which also ends the one that has only moved the delay.
 
         Returns False if that was done already. A longer suspension stays.
         """
         active = self._suspensions.active(now)
-        if image.marked <= active.keys():
+        if image.auto_demoted <= active.keys():
             return False
         for broker in image.brokers:
             if broker not in active or active[broker].seconds < SUSPENSION_SECONDS:
@@ -40,7 +41,7 @@ class Demoter:
         return True
 
     def command(self, image: MetadataImage, slow: Mapping[int, SlowBroker], now: float) -> Command | None:
-        """Return the next command that makes the mark in the metadata agree with `slow` and the suspensions."""
+        """Return the next command that makes `image.auto_demoted` agree with `slow` and the suspensions."""
         if now - self._proposed_at < RETRY_SECONDS:
             return None
         command = _mark_command(image, slow, slow.keys() - self._suspensions.active(now).keys())
@@ -60,7 +61,7 @@ class Demoter:
 
 
 def _mark_command(image: MetadataImage, slow: Mapping[int, SlowBroker], allowed: set[int]) -> Command | None:
-    for broker in image.marked - allowed:
+    for broker in image.auto_demoted - allowed:
         return MarkSlow(broker, image.brokers[broker].incarnation, "")
     if len(slow) != 1:  # writes would still wait for the other slow brokers
         return None

@@ -25,7 +25,7 @@ from flyq.model.racks import Racks, count_by_rack, rack_of
 from flyq.model.slow_broker import Cause
 from flyq.replica.core.ack_timer import WINDOW_SECONDS
 from flyq.replica.demotion import exemptions
-from flyq.replica.demotion.delay_comparison import Comparison
+from flyq.replica.demotion.delay_comparison import DelayComparison
 from flyq.replica.demotion.delay_report import DelayReport
 
 CHECKS = 14
@@ -65,7 +65,7 @@ class _History:
         self.late_at = self.recovered_at = -inf
         self.recovery_seconds = RECOVERY_SECONDS
         self.others_delays: dict[bool, tuple[float, float]] = {}
-        """The time and value of the last `Comparison.others_delay`, by whether it included the broker's neighbours."""
+        """The time and value of the last `others_delay`, by whether it included the broker's neighbours."""
 
     def late_checks(self, now: float) -> list[_LateCheck]:
         return [check for check in self.checks if check is not None and now - check.at <= HISTORY_SECONDS]
@@ -97,12 +97,12 @@ class SlowBrokerDetector:
             for broker, state in image.brokers.items()
             if broker not in before.brokers or before.brokers[broker].incarnation != state.incarnation
         }
-        returned = before.demoted - image.demoted
-        if restarted or returned:
+        no_longer_demoted = before.demoted - image.demoted
+        if restarted or no_longer_demoted:
             for history in self._histories.values():
                 history.checks.clear()
             self._starting |= restarted
-        for broker in self.slow.keys() - (image.brokers.keys() - restarted - returned):
+        for broker in self.slow.keys() - (image.brokers.keys() - restarted - no_longer_demoted):
             self._clear(broker, now)
         for broker in image.demoted - before.demoted:
             if cause := image.brokers[broker].slow:
@@ -128,8 +128,8 @@ class SlowBrokerDetector:
                 self._check_delay(broker, with_all, with_other_hosts, now)
 
     def delay_moved_to(self, now: float) -> int | None:
-        """Return the broker that has become late in place of the marked one, even if its new load explains that."""
-        if not self._image.marked:
+        """Return the broker that has become late in place of the demoted one, even if its new load explains that."""
+        if not self._image.auto_demoted:
             return None
         for broker in sorted(self._histories.keys() - self._image.avoided):
             if sum(check.is_alone for check in self._histories[broker].late_checks(now)) >= LATE_CHECKS:
@@ -138,19 +138,19 @@ class SlowBrokerDetector:
 
     def _comparisons(
         self, broker: int, reports: Mapping[int, DelayReport], now: float
-    ) -> tuple[Comparison | None, Comparison | None]:
+    ) -> tuple[DelayComparison | None, DelayComparison | None]:
         """Compare the broker with all the others and, if it shares its host, with those on other hosts."""
         image = self._image
-        # The marked broker is included: another one is late in its place only if it is much slower than that one too.
-        others = reports.keys() - image.fenced - (image.avoided - image.marked) - {broker}
+        # An automatically demoted broker is included: another is late in its place only if it is much slower than it.
+        others = reports.keys() - image.fenced - (image.avoided - image.auto_demoted) - {broker}
         if broker not in reports or len(others) < MIN_OTHERS:
             return None, None
 
-        def compare(compared: Set[int]) -> Comparison:
+        def compare(compared: Set[int]) -> DelayComparison:
             others_delays, has_all = self._histories[broker].others_delays, compared == others
             measured_at, earlier = others_delays.get(has_all, (-inf, None))
             chosen = {each: reports[each] for each in (broker, *compared)}
-            comparison = Comparison(broker, chosen, earlier if now - measured_at <= HISTORY_SECONDS else None)
+            comparison = DelayComparison(broker, chosen, earlier if now - measured_at <= HISTORY_SECONDS else None)
             if comparison.others_delay is not None:
                 others_delays[has_all] = now, comparison.others_delay
             return comparison
@@ -159,7 +159,7 @@ class SlowBrokerDetector:
         return compare(others), compare(elsewhere) if elsewhere else None
 
     def _check_delay(
-        self, broker: int, with_all: Comparison | None, with_other_hosts: Comparison | None, now: float
+        self, broker: int, with_all: DelayComparison | None, with_other_hosts: DelayComparison | None, now: float
     ) -> None:
         if with_all is None or with_all.delay is None:
             return
@@ -174,10 +174,10 @@ class SlowBrokerDetector:
             cause = self.slow[broker].cause if broker in self.slow else mode(it.cause for it in counted)
             self._name(broker, SlowBroker(cause, is_alone), now)
 
-    def _check_recovery(self, broker: int, comparisons: list[Comparison], now: float) -> None:
+    def _check_recovery(self, broker: int, comparisons: list[DelayComparison], now: float) -> None:
         history = self._histories[broker]
         # Only a mark needs the longer time, because its end moves roles back.
-        seconds = history.recovery_seconds if broker in self._image.marked else RECOVERY_SECONDS
+        seconds = history.recovery_seconds if broker in self._image.auto_demoted else RECOVERY_SECONDS
         if not all(comparison.has_recovered() for comparison in comparisons):
             history.late_at = now
         elif now - history.late_at >= seconds - WINDOW_SECONDS:  # the first good window counts too

@@ -12,7 +12,7 @@ from statistics import median_low
 
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.limits import MIB
-from flyq.replica.demotion.delay_comparison import CAUSE_SECONDS, LATE_SECONDS, Comparison
+from flyq.replica.demotion.delay_comparison import CAUSE_SECONDS, LATE_SECONDS, DelayComparison
 from flyq.replica.demotion.delay_report import REPORT_SECONDS, DelayReport
 
 SATURATED_CPU = 0.5
@@ -48,22 +48,22 @@ def is_moving_replicas(image: MetadataImage, broker: int) -> bool:
     return any(state.reassignment and broker in (state.leader, *state.adding) for state in _partitions(image))
 
 
-def is_overloaded(late: Comparison, peak: PeakTraffic) -> bool:
+def is_overloaded(late: DelayComparison, peak: PeakTraffic) -> bool:
     """Return whether load explains the delay. Under saturation, the queue forms at a broker that is slightly slower."""
     return _is_busiest(late) or _is_cluster_saturated(late) or _is_cpu_bound(late) or _is_link_full(late, peak)
 
 
-def _is_busiest(late: Comparison) -> bool:
+def _is_busiest(late: DelayComparison) -> bool:
     """Protects a hot partition, or one with many readers: its broker has clearly more load than any other."""
     return _is_busy(late) and all(_load(late, other) < SIMILAR_LOAD * _load(late, late.broker) for other in late.others)
 
 
-def _is_cluster_saturated(late: Comparison) -> bool:
+def _is_cluster_saturated(late: DelayComparison) -> bool:
     """Protects a bulk load that is more than the cluster can store: the other brokers delay writes too."""
     return _is_busy(late) and (late.usual_delay() or 0.0) >= LATE_SECONDS
 
 
-def _is_cpu_bound(late: Comparison) -> bool:
+def _is_cpu_bound(late: DelayComparison) -> bool:
     """Protects many small requests, which use up a broker's core or its fair share of shared cores.
 
     A starved broker, in contrast, gets less CPU time than the others.
@@ -74,16 +74,16 @@ def _is_cpu_bound(late: Comparison) -> bool:
     return may_lack_cpu and own.cpu >= min(SATURATED_CPU, max(BUSY_CPU, SIMILAR_LOAD * usual_cpu))
 
 
-def _is_link_full(late: Comparison, peak: PeakTraffic) -> bool:
+def _is_link_full(late: DelayComparison, peak: PeakTraffic) -> bool:
     """Protects traffic at the network's bandwidth: no broker has shown that its link carries clearly more."""
     return late.cause() == "network" and _is_busy(late) and _load(late, late.broker) >= SIMILAR_LOAD * peak.read()
 
 
-def _is_busy(late: Comparison) -> bool:
+def _is_busy(late: DelayComparison) -> bool:
     return _load(late, late.broker) >= BUSY_BYTES_PER_SECOND
 
 
-def _load(late: Comparison, broker: int) -> float:
+def _load(late: DelayComparison, broker: int) -> float:
     """Return a broker's bytes per second on the resource that causes the delay."""
     return (_written if late.cause() == "disk" else _traffic)(late.reports, broker)
 

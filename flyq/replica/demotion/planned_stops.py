@@ -32,8 +32,20 @@ def partitions_needing(image: MetadataImage, broker: int) -> list[PartitionState
     ]
 
 
-def awaited_brokers(image: MetadataImage, broker: int, stopping: Set[int], returned: Set[int]) -> set[int]:
-    """Return the running brokers that a demotion has left outside an ISR in which they must replace `broker`."""
-    candidates = (image.demoted | returned) - image.fenced - image.impaired - stopping
-    needing = partitions_needing(image, broker) if candidates else []
-    return {other for state in needing for other in candidates.intersection(state.original) if other not in state.isr}
+def awaited_brokers(image: MetadataImage, broker: int, stopping: Set[int], cancelled: Set[int]) -> set[int]:
+    """Return the running brokers that a demotion has left outside an ISR in which they must replace `broker`.
+
+    Args:
+        image: The current metadata.
+        broker: The broker that is about to stop.
+        stopping: The brokers that have announced their stop, and so cannot replace it.
+        cancelled: The brokers whose demotion was recently cancelled. They may not have rejoined every ISR yet.
+    """
+    left_out_by_demotion = image.demoted | cancelled
+    unable_to_replace = image.fenced | image.impaired | stopping
+    candidates = left_out_by_demotion - unable_to_replace
+    awaited: set[int] = set()
+    if candidates:  # usually there is none, and the partitions need no scan
+        for state in partitions_needing(image, broker):
+            awaited |= candidates.intersection(state.original).difference(state.isr)
+    return awaited

@@ -44,8 +44,8 @@ class Suspensions:
     def active(self, now: float) -> dict[int, Suspension]:
         return {broker: suspension for broker, suspension in self.report(now).items() if suspension.seconds}
 
-    def returned(self, now: float) -> frozenset[int]:
-        """Return the brokers that an operator has recently returned."""
+    def cancelled(self, now: float) -> frozenset[int]:
+        """Return the brokers whose demotion an operator has recently cancelled."""
         return frozenset(broker for broker, suspension in self.active(now).items() if suspension.reason == CANCELLED)
 
     def _version(self, broker: int) -> int:

@@ -3,7 +3,7 @@
 The compaction strategy selects the segments. Logs requested through `run` go first, then the dirtiest. Appends pause
 only for the renames that swap in a segment.
 
-A pass compacts one log once. An attempt is one try at a pass, whatever its outcome. A round makes an attempt on each
+A pass compacts one log once. An attempt is one try at a pass, whatever its outcome. A cycle makes an attempt on each
 log that needs compacting.
 """
 
@@ -91,7 +91,7 @@ class RunningPass(NamedTuple):
 class Compactor:
     """Schedules and runs the compaction of a broker's logs. Use this class only from the event loop.
 
-    Call `maybe_start_round` after each periodic log housekeeping run, and `stop` before closing the logs.
+    Call `maybe_start_cycle` after each periodic log housekeeping run, and `stop` before closing the logs.
     """
 
     def __init__(self, context: ReplicaContext, settings: CompactionSettings) -> None:
@@ -109,14 +109,14 @@ class Compactor:
         self._retry_at: dict[PartitionId, float] = {}
         self._planned: set[PartitionId] = set()
         self._postponed: set[PartitionId] = set()
-        """The logs whose strategy chose nothing in the latest round, although they exceeded the tolerated ratio."""
+        """The logs whose strategy chose nothing in the latest cycle, although they exceeded the tolerated ratio."""
         self._current_pass: CompactionPass | None = None
         self._requested: dict[PartitionId, Partition] = {}
         self._current_partition: PartitionId | None = None
         self._stopping = threading.Event()
         self._trimmer = Trimmer(context, self._run, self._pace)
 
-    # -- rounds -------------------------------------------------------------------------------------------
+    # -- cycles -------------------------------------------------------------------------------------------
 
     @property
     def settings(self) -> CompactionSettings:
@@ -134,7 +134,7 @@ class Compactor:
         return await self._context.reads.scan("", compute_backlogs)  # counts towards no topic's share
 
     def is_queued(self, partition_id: PartitionId) -> bool:
-        """Return whether the log is being compacted or is queued in the current round."""
+        """Return whether the log is being compacted or is queued in the current cycle."""
         return (
             partition_id in self._requested or partition_id in self._planned or partition_id == self._current_partition
         )
@@ -161,17 +161,17 @@ class Compactor:
             raise BrokerShuttingDown
         self._requested[partition.id] = partition
         if self._task is None or self._task.done():
-            self._task = start_loop("flyq-compaction", self._round, ())
+            self._task = start_loop("flyq-compaction", self._cycle, ())
         return self.history.of(partition.id).attempts + 1 + (self._current_partition == partition.id)
 
-    async def maybe_start_round(self, partitions: Collection[Partition]) -> None:
-        """Start a round for the logs that may need compacting or trimming, unless a round is already running.
+    async def maybe_start_cycle(self, partitions: Collection[Partition]) -> None:
+        """Start a cycle for the logs that may need compacting or trimming, unless a cycle is already running.
 
         Trimming removes the records below the log start offset from the oldest segment.
         """
         self.history.keep_only({partition.id for partition in partitions})
         await self._observe_backlog(partitions)
-        if not self._may_start_round():
+        if not self._may_start_cycle():
             return
         now = self._loop.time()
         self._retry_at = {p: retry_at for p, retry_at in self._retry_at.items() if retry_at > now}
@@ -184,8 +184,8 @@ class Compactor:
             and not partition.is_replicating_to_new_replica
         ]
         to_trim = await self._trimmer.select(partitions)
-        if (compactable or to_trim) and self._may_start_round():
-            self._task = start_loop("flyq-compaction", self._round, compactable, to_trim)
+        if (compactable or to_trim) and self._may_start_cycle():
+            self._task = start_loop("flyq-compaction", self._cycle, compactable, to_trim)
 
     async def _observe_backlog(self, partitions: Collection[Partition]) -> None:
         """Sum the excess dirty bytes of all logs, except those that wait for their strategy."""
@@ -196,11 +196,11 @@ class Compactor:
                 size += partition.log.compaction.excess_bytes(clock.wall_ms(), running)
         self.backlog.observe(size, clock.monotonic())
 
-    def _may_start_round(self) -> bool:
+    def _may_start_cycle(self) -> bool:
         return not self._stopping.is_set() and (self._task is None or self._task.done())
 
     async def idle(self) -> None:
-        """Wait for the current round to end."""
+        """Wait for the current cycle to end."""
         if self._task is not None:
             await asyncio.gather(self._task, return_exceptions=True)
 
@@ -212,7 +212,7 @@ class Compactor:
         await self.idle()
         await asyncio.to_thread(self._pool.shutdown)
 
-    async def _round(self, partitions: Iterable[Partition], to_trim: Iterable[Partition] = ()) -> None:
+    async def _cycle(self, partitions: Iterable[Partition], to_trim: Iterable[Partition] = ()) -> None:
         await self._trimmer.trim(to_trim)
         await self._run_requested()
         candidates: list[_Candidate] = []

@@ -23,8 +23,8 @@ OVERDUE_SECONDS = 10.0
 _PARTITIONS_PER_YIELD = 100
 
 
-async def run_housekeeping(context: ReplicaContext, seconds: float, run_round: Callable[[], Awaitable[None]]) -> None:
-    """Until cancelled, call `run_round` after each pause of `seconds`, and write a checkpoint periodically.
+async def run_housekeeping(context: ReplicaContext, seconds: float, run_once: Callable[[], Awaitable[None]]) -> None:
+    """Until cancelled, call `run_once` after each pause of `seconds`, and write a checkpoint periodically.
 
     Setting `context.maintenance_requested` ends the pause early.
     """
@@ -35,14 +35,14 @@ async def run_housekeeping(context: ReplicaContext, seconds: float, run_round: C
             async with asyncio.timeout(seconds):
                 await context.maintenance_requested.wait()
         context.maintenance_requested.clear()
-        await run_round()
+        await run_once()
         if loop.time() >= checkpoint_due:
             checkpoint_due = loop.time() + CHECKPOINT_SECONDS
             await _checkpoint(context)
 
 
 async def maintain_journal(router: FlushRouter) -> None:
-    """Run until cancelled. The journal's time limit (S14) must not depend on the interval or duration of a round."""
+    """Run until cancelled. The journal's time limit (S14) must not depend on the interval or duration of a run."""
     while True:
         await asyncio.sleep(MAINTAIN_SECONDS)
         router.maintain()

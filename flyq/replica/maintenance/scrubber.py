@@ -27,7 +27,7 @@ from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
-ROUND_SECONDS = 60.0
+RUN_SECONDS = 60.0
 """How often due segments are listed and progress is saved. At most this much work is repeated after a crash."""
 TIME_SHARE = 0.2
 """The share of the time during which the scrubber works. It is low to give other work priority."""
@@ -68,11 +68,11 @@ class Scrubber:
         """Scrub the partitions until cancelled."""
         if not self._settings.interval_ms:
             return
-        pause = min(ROUND_SECONDS, self._settings.interval_ms / 1000)
+        pause = min(RUN_SECONDS, self._settings.interval_ms / 1000)
         try:
             while True:
                 try:
-                    verified = await self.round(partitions())
+                    verified = await self.verify_due(partitions())
                 except Exception as error:
                     report_failure("flyq-scrub", error)
                     verified = 0
@@ -83,7 +83,7 @@ class Scrubber:
             await asyncio.to_thread(self._pool.shutdown)
             raise
 
-    async def round(self, partitions: Iterable[Partition]) -> int:
+    async def verify_due(self, partitions: Iterable[Partition]) -> int:
         """Verify due segments for about a minute, and return how many were verified.
 
         Replicas known to be damaged are skipped: they must be replicated again or, if there is no other replica,
@@ -91,7 +91,7 @@ class Scrubber:
         """
         served = {partition.id: partition for partition in partitions if not partition.damage}
         clock, verified = self._context.clock, 0
-        deadline = clock.monotonic() + ROUND_SECONDS
+        deadline = clock.monotonic() + RUN_SECONDS
         logs = {partition_id: partition.log for partition_id, partition in served.items()}
         self._times = times = await self._in_thread(self._verification_times, logs)
         for segment in await self._in_thread(due, times, clock.wall_ms(), self._settings.interval_ms):

@@ -19,13 +19,13 @@ from flyq.storage.compaction.cleaner import CompactionAborted
 from flyq.storage.log.log import Log
 
 RETRY_SECONDS = 60.0
-"""Retry delay after a copy has failed. A trim that waits for room copies nothing, so every round checks it."""
+"""Retry delay after a copy has failed. A trim that waits for room copies nothing, so every cycle checks it."""
 
 _log = logging.getLogger("flyq.replica")
 
 
 class Trimmer:
-    """Trims logs during the compactor's rounds, because a trim writes the same files as a compaction pass.
+    """Trims logs during the compactor's cycles, because a trim writes the same files as a compaction pass.
 
     `run` executes a job in the compaction thread, and `pace` returns a log's throttling callback.
     """

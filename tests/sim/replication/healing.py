@@ -122,7 +122,7 @@ class HealingRun:
             for partition in world.partitions():
                 self._produce(partition)
             world.run_until(world.now + WRITE_SECONDS)
-            self._marked += [broker for broker in self._image.marked if [broker] != self._marked[-1:]]
+            self._marked += [broker for broker in self._image.auto_demoted if [broker] != self._marked[-1:]]
             hot_leader = self._image.partition(world.partitions()[0]).leader
             if self._scenario.fault == "hot" and self._slow is not None and hot_leader not in (None, self._slow):
                 self._impair(hot_leader)

@@ -73,7 +73,7 @@ class MonitoredNode(Node):
             self.suspensions, self.stops, self.is_stopping = Suspensions(), PlannedStops(), False
             self.demoter = Demoter(self.id, self.suspensions)
         self.detector.observe(self.image, now)
-        self.engine.readmit(self.stops.brokers(self.image), self.suspensions.returned(now), self.now())
+        self.engine.readmit(self.stops.brokers(self.image), self.suspensions.cancelled(now), self.now())
         if now >= self._report_at:
             self._report_at = now + REPORT_SECONDS
             report = self.reporter.report(self.engine.shared, self.links.connectivity(), Usage(), now)

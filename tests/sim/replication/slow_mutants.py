@@ -17,7 +17,7 @@ from flyq.model.slow_broker import needs_demoted
 from flyq.replica.core.isr import lasting_members, without_demoted
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.push import Pusher
-from flyq.replica.demotion.delay_comparison import Comparison
+from flyq.replica.demotion.delay_comparison import DelayComparison
 from flyq.replica.demotion.delay_report import DelayReporter
 from flyq.replica.demotion.demoter import Demoter
 from flyq.replica.demotion.detector import SlowBrokerDetector
@@ -54,9 +54,11 @@ MUTANTS = {
     "b12_demoted_followers_are_not_timed": Mutant(
         MARKED, FunctionEdit(Pusher._timed_replicas, "self._members |", "self._members -")
     ),
-    "b13_brokers_are_not_compared": Mutant("all disks", FunctionEdit(Comparison.is_late, "self.usual_delay()", "0")),
+    "b13_brokers_are_not_compared": Mutant(
+        "all disks", FunctionEdit(DelayComparison.is_late, "self.usual_delay()", "0")
+    ),
     "b13_one_link_is_enough": Mutant(
-        "one link", FunctionEdit(Comparison._delay, "median_low(self._delays_of(", "max(self._delays_of(")
+        "one link", FunctionEdit(DelayComparison._delay, "median_low(self._delays_of(", "max(self._delays_of(")
     ),
     "b13_one_pause_is_enough": Mutant(
         "one pause", FunctionEdit(SlowBrokerDetector._check_delay, "len(counted) >= LATE_CHECKS", "len(counted) >= 4")
@@ -68,7 +70,7 @@ MUTANTS = {
         DEMOTED, FunctionEdit(Demoter.successor, "self._me not in image.demoted", "True")
     ),
     "b15_the_delay_may_move": Mutant(
-        "hot of 3, with a move", FunctionEdit(Demoter.back_off, "image.marked <= active.keys()", "True")
+        "hot of 3, with a move", FunctionEdit(Demoter.back_off, "image.auto_demoted <= active.keys()", "True")
     ),
     "b16_an_update_does_not_wait": Mutant(
         "narrow of 3, with an update", FunctionEdit(rollout._stop_blocker, "partitions_needing(image, broker_id)", "[]")

@@ -101,7 +101,7 @@ def test_a_deleted_copy_is_no_proof():
 
 
 def test_a_search_continues_over_several_rounds(monkeypatch):
-    monkeypatch.setattr(tail_search, "ROUND_BYTES", 1)
+    monkeypatch.setattr(tail_search, "STEP_BYTES", 1)
     partition = Partition([data(), SECOND], [data(), *[plain(bytes(3000))] * 30, SECOND])
     assert partition.is_reported()
     assert not partition.is_reported()

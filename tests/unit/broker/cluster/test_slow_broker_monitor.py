@@ -54,5 +54,5 @@ async def test_a_controller_ends_its_mark_once_the_delay_has_moved(tmp_path, cap
     for now, (moved_to, marked) in enumerate([(None, {3}), (None, {3}), (2, set()), (2, set())]):
         monitor.detector.delay_moved_to.return_value = moved_to
         monitor._act(cluster.image, now)
-        assert cluster.image.marked == marked
+        assert cluster.image.auto_demoted == marked
     assert caplog.text.count("moved the delay to broker 2") == 1

@@ -42,7 +42,7 @@ def test_the_wait_grows_with_the_partitions_in_use(partitions: int, timeout: flo
     assert linger.ready_at(0.0, partitions) == pytest.approx(wait)
 
 
-def test_a_round_ends_before_the_buffer_is_full() -> None:
+def test_a_delay_ends_before_the_buffer_is_full() -> None:
     linger = AdaptiveLinger(1000, 9)
     linger.observe(MIN_BUSY_RECORDS, 5000)
     linger.ready_at(0.0, 1)

@@ -12,10 +12,10 @@ from flyq.replica.core.isr import PROPOSAL_DELAY_SECONDS, without_demoted
 from tests.support.replica.replicas import Bench
 
 
-def one_write_behind(isr, *, demoted=True, min_insync=1, stopping=(), returned=()):
+def one_write_behind(isr, *, demoted=True, min_insync=1, stopping=(), cancelled=()):
     """Follower 3 has stored the first of two committed records, and the leader then appends `third`."""
     bench = Bench(1, "os", min_insync=min_insync)
-    bench.shared.stopping, bench.shared.returned = frozenset(stopping), frozenset(returned)
+    bench.shared.stopping, bench.shared.demotion_cancelled = frozenset(stopping), frozenset(cancelled)
     bench.shared.set_image(replay(bench.shared.image, 99, DemotionChanged(3, demoted, "")))
     bench.apply_state(isr=isr, partition_epoch=9)
     for end, name in enumerate(("first", "second", "third"), 1):
@@ -50,7 +50,7 @@ def test_no_other_leader_waits(isr, demoted):
     assert one_write_behind(isr, demoted=demoted).outcomes() == {"third": (2, 3)}
 
 
-@pytest.mark.parametrize("reason", [{"stopping": [1]}, {"stopping": [2]}, {"demoted": False, "returned": [3]}])
+@pytest.mark.parametrize("reason", [{"stopping": [1]}, {"stopping": [2]}, {"demoted": False, "cancelled": [3]}])
 def test_it_rejoins_under_constant_writes_before_a_stop_or_after_a_cancellation(reason):
     bench = one_write_behind((1, 2), min_insync=2, **reason)
     assert not bench.outcomes()
@@ -59,7 +59,7 @@ def test_it_rejoins_under_constant_writes_before_a_stop_or_after_a_cancellation(
 
 
 def test_its_own_stop_does_not_readmit_it():
-    bench = one_write_behind((1, 2), min_insync=2, stopping=[3], returned=[3])
+    bench = one_write_behind((1, 2), min_insync=2, stopping=[3], cancelled=[3])
     assert bench.outcomes() == {"third": (2, 3)}
     bench.ack(3, 3)
     assert not bench.out.isr_proposals

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from flyq.metadata.commands import commands as c
 from flyq.model.limits import MIB
 from flyq.model.slow_broker import CANCELLED, INEFFECTIVE, SUSPENSION_SECONDS
-from flyq.replica.demotion.delay_comparison import Comparison
+from flyq.replica.demotion.delay_comparison import DelayComparison
 from flyq.replica.demotion.delay_report import REPORT_SECONDS, DelayReport, Waits, timer_seconds
 from flyq.replica.demotion.demoter import Demoter
 from flyq.replica.demotion.detector import SlowBroker, SlowBrokerDetector
@@ -292,7 +292,7 @@ def test_a_cpu_quota_of_any_period_is_not_taken_for_a_slow_disk(period):
 
     starved = reports(ALL, flush=2 * period, loop_lag=lags.end_period())
 
-    assert Comparison(3, starved, None).cause() == "cpu"
+    assert DelayComparison(3, starved, None).cause() == "cpu"
 
 
 def test_a_report_keeps_its_released_field_name():

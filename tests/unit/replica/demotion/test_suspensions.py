@@ -15,7 +15,7 @@ def test_late_reports_do_not_keep_extending_a_suspension():
     for now in range(0, 100, 2):
         second.merge(first.report(now), now + 1)
         first.merge(second.report(now), now + 1)
-    assert first.returned(99) == second.returned(100) == {3}
+    assert first.cancelled(99) == second.cancelled(100) == {3}
     assert not first.active(100) and not second.active(101)
 
 
@@ -24,7 +24,7 @@ def test_the_latest_suspension_counts_even_if_it_is_shorter_or_from_a_restarted_
     for seconds in (100, 0):
         first.suspend(cluster.image, 3, seconds, INEFFECTIVE, 0)
         second.merge(first.report(0), 0)
-        assert bool(second.active(1)) == bool(seconds) and not second.returned(1)
+        assert bool(second.active(1)) == bool(seconds) and not second.cancelled(1)
     cluster.register(1)
     cluster.create()
     restarted = Suspensions()
@@ -49,11 +49,11 @@ def test_a_stop_waits_only_for_a_demoted_or_returned_broker_that_can_rejoin():
     cluster.create()
     first, second, third = cluster.state().replicas
 
-    def awaited(broker=first, stopping=(), returned=()):
-        return awaited_brokers(cluster.image, broker, {broker, *stopping}, {*returned})
+    def awaited(broker=first, stopping=(), cancelled=()):
+        return awaited_brokers(cluster.image, broker, {broker, *stopping}, {*cancelled})
 
     cluster.set_isr([first, second])
-    assert not awaited() and awaited(returned=[third]) == {third}
+    assert not awaited() and awaited(cancelled=[third]) == {third}
     cluster.do(DemoteBroker(third, True))
     assert awaited() == awaited(second) == {third}
     assert not awaited(third) and not awaited(stopping=[third])

@@ -78,7 +78,7 @@ class Broker:
         finally:
             await self.manager.stop(True)
 
-    async def round(self) -> None:
+    async def cycle(self) -> None:
         """Housekeeping, and the compaction that it begins."""
         await self.manager.housekeeping()
         await self.manager.compactor.idle()
@@ -91,8 +91,8 @@ async def append(partition: Partition, key: bytes, value: bytes | None) -> int:
     return outcome.base_offset
 
 
-async def fill(partition: Partition, rounds: int, keys: int = 4) -> None:
-    for number in range(rounds):
+async def fill(partition: Partition, cycles: int, keys: int = 4) -> None:
+    for number in range(cycles):
         await append(partition, b"k%d" % (number % keys), b"%d" % number + bytes(200))
 
 
@@ -122,13 +122,13 @@ async def test_only_the_newest_of_each_key_stays(broker: Broker) -> None:
         partition = await broker.create("t")
         await fill(partition, 120)
         size, active = partition.log.size_bytes, partition.log.segments[-1].base_offset
-        await broker.round()
+        await broker.cycle()
         assert manager.compactor.passes == 1
         assert partition.log.size_bytes < size / 2
         for offsets in held(partition).values():
             assert len([offset for offset in offsets if offset < active]) <= 1
         # nothing is dirty now
-        await broker.round()
+        await broker.cycle()
         assert manager.compactor.passes == 1
         assert await append(partition, b"k0", b"on") == 120
     assert not broker.fatal
@@ -138,7 +138,7 @@ async def test_compaction_survives_a_restart(broker: Broker) -> None:
     async with broker.running():
         partition = await broker.create("t")
         await fill(partition, 120)
-        await broker.round()
+        await broker.cycle()
         before, segments = held(partition), len(partition.log.segments)
     async with broker.running() as manager:
         (partition,) = manager.partitions
@@ -151,7 +151,7 @@ async def test_a_topic_that_is_not_compacted_is_left_alone(broker: Broker) -> No
     async with broker.running() as manager:
         partition = await broker.create("t", cleanup_policy="delete")
         await fill(partition, 60)
-        await broker.round()
+        await broker.cycle()
         assert manager.compactor.passes == 0
 
 
@@ -161,13 +161,13 @@ async def test_a_tombstone_goes_when_its_time_is_over(broker: Broker) -> None:
         await append(partition, b"gone", b"value")
         tombstone = await append(partition, b"gone", None)
         await fill(partition, 60)
-        await broker.round()
+        await broker.cycle()
         assert held(partition)[b"gone"] == [tombstone]
         broker.clock.advance(59)
-        await broker.round()
+        await broker.cycle()
         assert b"gone" in held(partition)
         broker.clock.advance(2)
-        await broker.round()
+        await broker.cycle()
         assert manager.compactor.passes == 2
         assert b"gone" not in held(partition)
         assert partition.log.tombstone_horizon == tombstone + 1
@@ -181,7 +181,7 @@ async def test_more_keys_than_memory_take_several_passes(broker: Broker) -> None
         await fill(partition, 200, keys=60)
         clean = []
         for _ in range(20):
-            await broker.round()
+            await broker.cycle()
             clean.append(partition.log.compacted_to)
         assert manager.compactor.passes > 3
         assert clean == sorted(clean)
@@ -241,9 +241,9 @@ async def test_a_full_disk_is_reported_and_waited_for(
 
         with monkeypatch.context() as patch:
             patch.setattr(cleaner.CompactionPass, "_check_disk_space", full)
-            await broker.round()
+            await broker.cycle()
         assert "compaction of t-0 failed: no room" in caplog.text
-        await broker.round()  # left alone for a while
+        await broker.cycle()  # left alone for a while
         assert manager.compactor.passes == 0
         assert held(partition) == before
     assert not broker.fatal
@@ -271,7 +271,7 @@ async def test_damage_found_by_a_pass(broker: Broker) -> None:
         data = bytearray(path.read_bytes())
         data[100] ^= 1
         path.write_bytes(bytes(data))
-        await broker.round()
+        await broker.cycle()
         assert "checksum" in partition.damage
         assert manager.compactor.passes == 0
     assert not broker.fatal
@@ -281,9 +281,9 @@ async def test_a_requested_pass_overrides_the_strategy(broker: Broker) -> None:
     async with broker.running() as manager:
         partition = await broker.create("t", min_cleanable_dirty_ratio="1", min_compaction_lag_ms="0")
         await fill(partition, 60)
-        await broker.round()
+        await broker.cycle()
         await fill(partition, 30)  # some is clean now: less than all is dirty
-        await broker.round()
+        await broker.cycle()
         compactor, history = manager.compactor, manager.compactor.history
         assert history.of(partition.id).passes == 1
         size = partition.log.size_bytes
@@ -337,7 +337,7 @@ async def test_a_failure_has_its_reason_until_a_pass_succeeds(broker: Broker, mo
         compactor = manager.compactor
         with monkeypatch.context() as patch:
             patch.setattr(cleaner.CompactionPass, "_check_disk_space", full)
-            await broker.round()
+            await broker.cycle()
         found = compactor.history.of(partition.id)
         assert (found.failed, found.failures, found.attempts) == ("no room", 1, 1)
         assert compactor.retry_seconds(partition.id) > 50
@@ -358,7 +358,7 @@ async def test_a_failed_scan_does_not_end_a_requested_pass(broker: Broker, monke
             raise StorageFull("no room")
 
         monkeypatch.setattr(compactor, "_measure_backlog", refresh)
-        await broker.round()
+        await broker.cycle()
         found = compactor.history.of(partition.id)
         assert ([found.attempts], found.passes, found.failures) == (numbers, 1, 1)
 
@@ -367,11 +367,11 @@ async def test_logs_that_are_gone_are_forgotten(broker: Broker) -> None:
     async with broker.running() as manager:
         partition = await broker.create("t")
         await fill(partition, 120)
-        await broker.round()
+        await broker.cycle()
         assert manager.compactor.history.of(partition.id).passes == 1
         broker.apply(DeleteTopic(partition.id.topic_id))
         await manager.wait_applied(10)
-        await broker.round()
+        await broker.cycle()
         assert manager.compactor.history.of(partition.id).attempts == 0
 
 
@@ -400,7 +400,7 @@ async def test_tombstones_stay_while_a_follower_catches_up(
                 manager.compactor.run(partition)
                 await manager.compactor.idle()
             else:
-                await broker.round()
+                await broker.cycle()
 
         await append(partition, b"deleted", None)
         await fill(partition, 60)
@@ -430,7 +430,7 @@ async def mostly_deleted(broker: Broker) -> Partition:
 async def test_housekeeping_trims_a_segment_that_is_mostly_deleted(broker: Broker) -> None:
     async with broker.running():
         partition = await mostly_deleted(broker)
-        await broker.round()
+        await broker.cycle()
         assert partition.log.size_bytes < MIB and held(partition) == {b"k": [12, 13, 14, 15, 16]}
 
 
@@ -444,7 +444,7 @@ async def test_a_trim_releases_the_reserve_only_on_a_full_disk(
         disk_reserve.refresh()
         disk_reserve.full = full
         monkeypatch.setattr(broker.fs, "disk_usage", lambda path: DiskUsage(100 * MIB, MIB))
-        await broker.round()
+        await broker.cycle()
         assert disk_reserve.full == full
         assert (broker.directory / RESERVE_FILE).exists() != full
 
@@ -480,8 +480,8 @@ async def test_the_backlog_follows_a_running_pass(broker: Broker, monkeypatch: p
         assert backlog.size == pytest.approx(remaining / 2, abs=1)  # nothing is clean yet
         await manager.compactor.idle()
         assert shares == [pytest.approx(backlog_trend.MAX_TIME_SHARE)]
-        await broker.round()
-        await broker.round()
+        await broker.cycle()
+        await broker.cycle()
         assert (backlog.size, backlog.time_share) == (0, 0.5)
 
 
@@ -491,13 +491,13 @@ async def test_the_backlog_has_failing_logs_but_none_that_are_not_due(
     async with broker.running() as manager:
         waiting, failing = await broker.create("a", min_cleanable_dirty_ratio="1"), await broker.create("b")
         await fill(waiting, 60)
-        await broker.round()
-        await broker.round()
+        await broker.cycle()
+        await broker.cycle()
         await fill(waiting, 30)
         await fill(failing, 60)
         monkeypatch.setattr(cleaner.CompactionPass, "_check_disk_space", Mock(side_effect=StorageFull("no room")))
         for _ in range(3):
-            await broker.round()
+            await broker.cycle()
         assert manager.backlogs["compaction"].size == pytest.approx(sealed_bytes(failing) / 2, abs=1)
 
 
@@ -505,9 +505,9 @@ async def test_a_log_that_waits_for_its_strategy_has_no_backlog(broker: Broker, 
     monkeypatch.setattr(compactor, "segments_to_compact", lambda *_: 0)
     async with broker.running() as manager:
         await fill(await broker.create("t"), 60)
-        await broker.round()
+        await broker.cycle()
         assert manager.backlogs["compaction"].size > 0
-        await broker.round()
+        await broker.cycle()
         assert manager.backlogs["compaction"].size == 0
 
 

@@ -50,58 +50,58 @@ async def test_a_flipped_bit_is_found_without_any_reader(sim: Bench, fs: SimFile
     damaged, whole = await filled(sim), await filled(sim)
     scrub = Scrubber(sim.context, fs, WEEKLY)
     count = len(whole.log.segments) - 1
-    assert await scrub.round([damaged, whole]) == 2 * count
-    assert await scrub.round([damaged, whole]) == 0, "a week has not gone by"
+    assert await scrub.verify_due([damaged, whole]) == 2 * count
+    assert await scrub.verify_due([damaged, whole]) == 0, "a week has not gone by"
     fs.flip_bit(stem_of(damaged.log.directory, damaged.log.segments[1].base_offset) + LOG_SUFFIX, 100)
     sim.clock.advance(6 * DAY)
-    assert await scrub.round([damaged, whole]) == 0
+    assert await scrub.verify_due([damaged, whole]) == 0
     assert scrub.longest_unverified_seconds() == 6 * DAY
     sim.clock.advance(DAY)
-    assert count < await scrub.round([damaged, whole]) < 2 * count
+    assert count < await scrub.verify_due([damaged, whole]) < 2 * count
     assert "is damaged" in damaged.damage
     assert not whole.damage
     assert not sim.fatal
     before = scrub.read_bytes
-    assert await scrub.round([damaged, whole]) == 0
+    assert await scrub.verify_due([damaged, whole]) == 0
     assert scrub.read_bytes == before, "a copy that is known to be damaged is not read again and again"
 
 
 async def test_scrubbing_resumes_after_a_restart(
     sim: Bench, fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(scrubber, "ROUND_SECONDS", 0.0)  # one segment per restart
+    monkeypatch.setattr(scrubber, "RUN_SECONDS", 0.0)  # one segment per restart
     partition = await filled(sim)
     read = 0
     for _ in partition.log.segments[:-1]:
         scrub = Scrubber(sim.context, fs, WEEKLY)
-        assert await scrub.round([partition]) == 1
+        assert await scrub.verify_due([partition]) == 1
         read += scrub.read_bytes
     assert read == sealed_bytes(partition)
-    assert await Scrubber(sim.context, fs, WEEKLY).round([partition]) == 0
+    assert await Scrubber(sim.context, fs, WEEKLY).verify_due([partition]) == 0
 
 
 async def test_a_damaged_scrub_times_file_only_causes_a_rescrub(sim: Bench, fs: SimFileSystem) -> None:
     partition = await filled(sim)
     count = len(partition.log.segments) - 1
-    assert await Scrubber(sim.context, fs, WEEKLY).round([partition]) == count
+    assert await Scrubber(sim.context, fs, WEEKLY).verify_due([partition]) == count
     fs.flip_bit("/data/scrubbed", 20)
-    assert await Scrubber(sim.context, fs, WEEKLY).round([partition]) == count
+    assert await Scrubber(sim.context, fs, WEEKLY).verify_due([partition]) == count
 
 
 async def test_a_clock_that_was_ahead_delays_nothing(sim: Bench, fs: SimFileSystem) -> None:
     partition = await filled(sim)
     scrub = Scrubber(sim.context, fs, WEEKLY)
-    count = await scrub.round([partition])
+    count = await scrub.verify_due([partition])
     sim.clock.step_wall(-365 * DAY * 1000)
-    assert await scrub.round([partition]) == 0
+    assert await scrub.verify_due([partition]) == 0
     sim.clock.advance(7 * DAY)
-    assert await scrub.round([partition]) == count
+    assert await scrub.verify_due([partition]) == count
 
 
 async def test_recently_written_data_is_not_scrubbed_yet(bench: Bench, tmp_path: Path) -> None:
     """A real disk says when; the clock stands long before that."""
     partition = await filled(bench)
-    assert await Scrubber(bench.context, bench.context.logs._fs, WEEKLY).round([partition]) == 0
+    assert await Scrubber(bench.context, bench.context.logs._fs, WEEKLY).verify_due([partition]) == 0
 
 
 class Waits:
@@ -123,7 +123,7 @@ async def test_the_bandwidth_holds(sim: Bench, fs: SimFileSystem) -> None:
     scrub = Scrubber(sim.context, fs, ScrubSettings(bytes_per_second=MIB // 4))
     scrub._stopping = Waits(sim.clock)  # type: ignore[assignment]
     began = sim.clock.monotonic()
-    assert await scrub.round([partition]) > 3
+    assert await scrub.verify_due([partition]) > 3
     assert scrub.read_bytes == sealed_bytes(partition)
     least = (sealed_bytes(partition) - 2 * MIB) / (MIB // 4)  # the burst, and the last piece
     assert least <= sim.clock.monotonic() - began <= sealed_bytes(partition) / (MIB // 4)
