@@ -14,12 +14,12 @@ from typing import Any, Final, Protocol
 
 from flyq.model.errors import FlyqError, RequestTimedOut
 from flyq.model.ids import PartitionId
-from flyq.model.messages.core import ProducePartition, ProduceRequest, ProduceResult, error_fields
+from flyq.model.messages.core import ProducePartition, ProduceRequest
 from flyq.model.request import Peer, StageTimer
 from flyq.net.pending import PendingResult
 from flyq.net.shared_timer import SharedTimer
 from flyq.replica.core.outputs import WriteOutcome
-from flyq.replica.driver import PendingWrite
+from flyq.replica.driver import OutcomeReceiver
 
 API: Final = "produce"
 _TIMED_OUT: Final = "the records were not acknowledged within the request timeout; they may still be in the log"
@@ -32,22 +32,21 @@ class WrittenPartition(Protocol):
     def log_start_offset(self) -> int: ...
 
 
-class Write(PendingWrite):
+class Write(OutcomeReceiver):
     """One partition's batches in a request, and what became of them.
 
     See `ProducePartition` for `leader_epoch` and `resume`, and `ProduceResult` for the offsets and times.
 
     Attributes:
         served: The partition, once it is known to be led by this broker.
-        failure: The result to report if the write has failed. It is set at the latest when the request responds.
-        error: Why the write has failed, until the request responds.
+        error: Why the write has failed, until the request has responded. A write that has an error before its request
+            is submitted is not appended.
+        has_outcome: Whether the partition has reported the offsets or an error.
         queued: The future of a write that could not be appended at once.
         waiting_request: The request, while the outcome is unknown.
     """
 
     def __init__(self, topic_id: int, partition: int, data: memoryview, leader_epoch: int, resume: bool) -> None:
-        self.outcome = None
-        self.future = None
         self.topic_id = topic_id
         self.partition = partition
         self.data = data
@@ -58,8 +57,8 @@ class Write(PendingWrite):
         self.next_offset = -1
         self.offsets: Sequence[int] = ()
         self.append_times: Sequence[int] = ()
-        self.failure: ProduceResult | None = None
         self.error: BaseException | None = None
+        self.has_outcome = False
         self.queued: asyncio.Future[Any] | None = None
         self.waiting_request: WriteRequest | None = None
 
@@ -67,34 +66,31 @@ class Write(PendingWrite):
     def id(self) -> PartitionId:
         return PartitionId(self.topic_id, self.partition)
 
-    def refuse(self, error: FlyqError) -> None:
-        """Fail the write before its request is submitted, so that it is not appended."""
-        self.failure = ProduceResult(topic_id=self.topic_id, partition=self.partition, **error_fields(error))
-
-    def stored(self, appended: Any) -> None:
-        """Take the offsets from an `Appended`, and the times if it has any."""
-        self.base_offset, self.next_offset, self.offsets = appended.base_offset, appended.next_offset, appended.offsets
-        self.append_times = getattr(appended, "append_times", ())
-
-    def result(self, loop: asyncio.AbstractEventLoop) -> Any:
-        """Return or raise the outcome if it is known. Otherwise return None, and `complete` is called later."""
-        return None if self.outcome is None else super().result(loop)
-
     def complete(self, outcome: WriteOutcome) -> None:
-        request, self.waiting_request = self.waiting_request, None
-        if request is None:
-            self.outcome = outcome
-            return
-        self.base_offset, self.next_offset, self.offsets = outcome.base_offset, outcome.next_offset, outcome.offsets
-        request.on_outcome(self, outcome.error)
+        self.base_offset = outcome.base_offset
+        self.next_offset = outcome.next_offset
+        self.offsets = outcome.offsets
+        self._end(outcome.error)
 
     def on_queued_done(self, done: asyncio.Future[Any]) -> None:
-        request, self.waiting_request, self.queued = self.waiting_request, None, None
-        assert request is not None
+        """Like `complete`, for a queued write. The future's result is an `Appended`, which may also have times."""
+        self.queued = None
         error = RequestTimedOut(_TIMED_OUT) if done.cancelled() else done.exception()
         if error is None:
-            self.stored(done.result())
-        request.on_outcome(self, error)
+            appended = done.result()
+            self.base_offset = appended.base_offset
+            self.next_offset = appended.next_offset
+            self.offsets = appended.offsets
+            self.append_times = getattr(appended, "append_times", ())
+        self._end(error)
+
+    def _end(self, error: BaseException | None) -> None:
+        self.has_outcome = True
+        request, self.waiting_request = self.waiting_request, None
+        if request is None:  # the handler is still submitting this write
+            self.error = error
+        else:
+            request.on_outcome(self, error)
 
 
 class WriteRequest(PendingResult):
@@ -116,6 +112,7 @@ class WriteRequest(PendingResult):
         self.writes: list[Write] = []
         self.payload_released: asyncio.Future[Any] | None = None
         self._unknown_outcomes = 0
+        self._is_submitted = False
         self._waiting: WaitingRequests | None = None
         self._end_timing: Callable[[], None] | None = None
 
@@ -126,74 +123,95 @@ class WriteRequest(PendingResult):
 
     @abstractmethod
     def response(self) -> Any:
-        """Return the protocol's response. Each write has its offsets or its `failure`, or with acks=0 its `error`."""
+        """Return the protocol's response. Each write has its offsets or its `error`."""
 
     def message(self) -> ProduceRequest:
-        """Describe the writes that have not been refused."""
+        """Describe the writes that have no error."""
         partitions = [
             ProducePartition(write.topic_id, write.partition, len(write.data), write.leader_epoch, write.resume)
             for write in self.writes
-            if write.failure is None
+            if write.error is None
         ]
         return ProduceRequest(
             partitions, self.acks, self.timeout_ms, self.magic, self.transactional_id, self.add_partitions
         )
 
-    def wait_for(self, write: Write, queued: asyncio.Future[Any] | None) -> None:
+    def refusal(self, error: FlyqError) -> Any:
+        """Return the response to a request that was refused as a whole, instead of being submitted."""
+        for write in self.writes:
+            write.error = error
+        try:
+            return self.response()
+        finally:
+            self._clear_errors()
+
+    def wait_for(self, write: Write, queued: asyncio.Future[Any] | None, waiting: WaitingRequests) -> None:
         """Wait for a write's outcome, which comes from `queued` or else from its partition."""
+        self._waiting = waiting
         self._unknown_outcomes += 1
-        write.waiting_request, write.queued = self, queued
+        write.waiting_request = self
+        write.queued = queued
         if queued is not None:
             queued.add_done_callback(write.on_queued_done)
 
     def submitted(self, waiting: WaitingRequests) -> None:
         """Respond, now or once the outcomes are known. Call this after the last append has started."""
+        self._is_submitted = True
         if self.stages is not None:
             self._end_timing = waiting.start_timing(self, self.stages)
         if not self._unknown_outcomes:
             self._respond(waiting)
-            return
-        self._waiting = waiting
-        if self.acks:
+        elif self.acks:
             waiting.timer.add(self, self.timeout_ms / 1000)
 
     def on_outcome(self, write: Write, error: BaseException | None) -> None:
+        """Record the outcome of a write that was passed to `wait_for`, and respond if it was the last."""
+        waiting = self._waiting
+        assert waiting is not None
         self._unknown_outcomes -= 1
-        if self.payload_released is not None:
+        if self.payload_released is not None:  # the request has timed out, and has responded
             if not self._unknown_outcomes:
                 self.payload_released.set_result(None)
             return
         write.error = error
-        waiting = self._waiting
-        if waiting is not None and not self._unknown_outcomes:
+        if error is not None and self.acks and isinstance(error, FlyqError):
+            waiting.count_error(error)
+        if self._is_submitted and not self._unknown_outcomes:
             if self.acks:
                 waiting.timer.cancel(self)
             self._respond(waiting)
 
     def time_out(self) -> None:
         """Respond although some outcomes are unknown."""
-        assert self._waiting is not None
+        waiting = self._waiting
+        assert waiting is not None
         self.payload_released = asyncio.get_running_loop().create_future()
         for write in self.writes:
             if write.waiting_request is not None:
-                write.error = RequestTimedOut(_TIMED_OUT)
-        self._respond(self._waiting)
+                error = RequestTimedOut(_TIMED_OUT)
+                write.error = error
+                waiting.count_error(error)
+        self._respond(waiting)
 
     def _respond(self, waiting: WaitingRequests) -> None:
         if self._end_timing is not None:
             self._end_timing()
         result = self._response_or_error(waiting)
-        for write in self.writes:
-            write.error = None  # its traceback refers back to the write, and so would keep the batches in memory
+        self._clear_errors()
         self.settle(result)
+
+    def _clear_errors(self) -> None:
+        """An error's traceback refers back to the write, and so would keep the batches in memory."""
+        for write in self.writes:
+            write.error = None
 
     def _response_or_error(self, waiting: WaitingRequests) -> Any:
         try:
             for write in self.writes:
-                if write.error is not None and write.failure is None and self.acks:
+                if write.error is not None and self.acks:
                     if not isinstance(write.error, FlyqError):
                         raise write.error
-                    waiting.fail(write, write.error)
+                    write.error = waiting.error_for_client(write.id, write.error)
             return self.response()
         except Exception as error:  # even after a broker bug, the client needs a response
             if isinstance(error, FlyqError):
@@ -208,8 +226,12 @@ class WaitingRequests:
         self.timer: SharedTimer[WriteRequest] = SharedTimer(asyncio.get_running_loop(), _time_out)
 
     @abstractmethod
-    def fail(self, write: Write, error: FlyqError) -> None:
-        """Set a write's `error` and `failure`."""
+    def count_error(self, error: FlyqError) -> None:
+        """Count a failed write in the metrics."""
+
+    @abstractmethod
+    def error_for_client(self, partition: PartitionId, error: FlyqError) -> FlyqError:
+        """Return the error to report for a failed write. For example, `NotLeader` gains the name of the leader."""
 
     @abstractmethod
     def start_timing(self, request: WriteRequest, stages: StageTimer) -> Callable[[], None] | None:

@@ -175,6 +175,15 @@ _CODES: Overrides = {
 _CLASSES = e.error_table()
 
 
+class Refusal(Exception):
+    """A failure that a handler finds itself, and that therefore already has Kafka's code and message."""
+
+    def __init__(self, code: Code, message: str | None = None) -> None:
+        super().__init__(code, message)
+        self.code = code
+        self.message = message
+
+
 def kafka_code(error: e.FlyqError | int, overrides: Overrides = NO_OVERRIDES) -> Code:
     """Translate a FlyQ error or error code. A retriable error that has no Kafka code becomes REQUEST_TIMED_OUT."""
     if not error:

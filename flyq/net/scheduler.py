@@ -78,7 +78,9 @@ class Scheduler:
             self._is_scheduled = False
 
     def _serve_group(self) -> None:
-        deferred, now, served = self._deferred, self._loop.time, 0
+        deferred = self._deferred
+        now = self._loop.time
+        served = 0
         ends_at = now() + _MAX_GROUP_SECONDS
         self.is_serving_group = True
         try:

@@ -32,7 +32,7 @@ from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import Now, WriteOutcome
 from flyq.replica.core.produce import check_acks
 from flyq.replica.core.replica import Replica
-from flyq.replica.driver import BUSY_TICK_SECONDS, PendingWrite, ReplicationDriver
+from flyq.replica.driver import BUSY_TICK_SECONDS, OutcomeReceiver, PendingWrite, ReplicationDriver
 from flyq.replica.local_partition import LogHolder
 from flyq.replica.readable import StoredRead
 from flyq.replica.retention import Retention
@@ -157,15 +157,15 @@ class Partition(TieredPartition):
         restore: bool = False,
         *,
         may_defer: bool = False,
-        pending: PendingWrite | None = None,
-    ) -> WriteOutcome | asyncio.Future[WriteOutcome]:
+        receiver: OutcomeReceiver | None = None,
+    ) -> WriteOutcome | asyncio.Future[WriteOutcome] | None:
         """Append batches and return the outcome (L6), or a future for it.
 
         `data` must be writable and already validated by `records.validation`. Appends are ordered by the calls to
         this method. The outcome covers offsets [base_offset, next_offset). `restore` marks a write that is allowed
         while the topic is being restored from a backup (M11). With `may_defer`, a small append within
-        `ReplicationDriver.combining` is deferred, so that it can be written together with others. If `pending`
-        is given, it receives the outcome and supplies the future.
+        `ReplicationDriver.combining` is deferred, so that it can be written together with others. If `receiver`
+        is given, it gets the outcome instead, which saves the future, and None is returned.
 
         The call or the future raises `FencedLeaderEpoch`, `NotReady`, `LogClosed`, the errors of `Leader.admit`,
         and the sequence errors of idempotent producers (P3).
@@ -173,7 +173,12 @@ class Partition(TieredPartition):
         self.check_epoch(leader_epoch, restore)
         if not self._context.admit(len(data)):
             self._refuse_for_disk_space(len(data))
-        return self._driver.produce(self.id, pending or PendingWrite(), data, batches, acks, may_defer)
+        if receiver is not None:
+            self._driver.produce(self.id, receiver, data, batches, acks, may_defer)
+            return None
+        pending = PendingWrite()
+        self._driver.produce(self.id, pending, data, batches, acks, may_defer)
+        return pending.result(self._driver.loop)
 
     def check_produce(
         self, size: int, batches: Sequence[tuple[int, BatchHeader]], acks: int, leader_epoch: int

@@ -89,7 +89,7 @@ class OffsetsPartition(LocalPartition):
         leader_epoch: int,
         *,
         may_defer: bool = False,
-        pending: object = None,
+        receiver: object = None,
     ) -> asyncio.Future[object]:
         """Raises `InternalTopic`."""
         self.check_produce(len(data), batches, acks, leader_epoch)

@@ -47,7 +47,9 @@ class Pipeline:
         """Handle a request. Both the call and the returned awaitable may raise `FlyqError`."""
         if request.broker is not None and request.broker != self._broker_id:
             return self._forward(request, self._forward_to_named_broker, remote=True)
-        key, peer, forwarding = request.api.key, request.peer, self.forwarding
+        key = request.api.key
+        peer = request.peer
+        forwarding = self.forwarding
         # A handshake request without a principal falls through to the services, which refuse it.
         if key in self._handshake and peer.principal:
             return self._handshake[key](request)

@@ -15,7 +15,7 @@ from flyq.model.request import Peer
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.replica.directory import Offline
-from flyq.replica.driver import PendingWrite
+from flyq.replica.driver import OutcomeReceiver
 from flyq.replica.readable import ReadablePartition
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription
 from flyq.storage.segment.details import SegmentDetails
@@ -105,8 +105,9 @@ class ServedPartition(ReadablePartition, Protocol):
         leader_epoch: int,
         *,
         may_defer: bool = False,
-        pending: PendingWrite | None = None,
-    ) -> Appended | asyncio.Future[Any]: ...
+        receiver: OutcomeReceiver | None = None,
+    ) -> Appended | asyncio.Future[Any] | None:
+        """Return the outcome or a future for it, or None if `receiver` gets the outcome instead."""
 
     async def offset_for_timestamp(
         self, timestamp_ms: int, committed: bool = True, peer: Peer | None = None

@@ -19,6 +19,7 @@ from typing import Any, Final
 from flyq.metadata.commands.commands import PartitionAtEpoch
 from flyq.metadata.controller.reassignments import can_complete
 from flyq.metadata.image.image import PartitionState
+from flyq.model.acks import ACKS_ALL, ACKS_LEADER
 from flyq.model.errors import (
     FencedLeaderEpoch,
     FlyqError,
@@ -55,7 +56,7 @@ from flyq.replica.core.isr import (
 from flyq.replica.core.lease import BROKER_HEARTBEAT_SECONDS, LEASE_SECONDS
 from flyq.replica.core.messages import AHEAD, FENCED, NONE, NOT_READY, PartitionAck
 from flyq.replica.core.outputs import Now, WriteOutcome
-from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, ProduceQueue
+from flyq.replica.core.produce import Batches, ProduceQueue
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.steps import BeginEpoch, FlushAll, MoveStart, Prepare, ReadAhead, ReleaseReserve, Step

@@ -17,6 +17,7 @@ from flyq.metadata.commands.remote_commands import (
     RemoteLogCommand,
     SkipRemoteOffsets,
 )
+from flyq.model.acks import ACKS_LEADER
 from flyq.model.limits import MAX_HOLE_OFFSETS
 from flyq.model.remote_log import Epochs, RemoteLog, RemoteObject
 from flyq.records.builder import hole_batch
@@ -27,7 +28,6 @@ from flyq.remote.planner import Eviction, Tiers, UploadPlanner
 from flyq.remote.upload import TooLittle, hole_object, read_object
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.outputs import Now
-from flyq.replica.core.produce import ACKS_LEADER
 from flyq.replica.core.replica import Replica
 from flyq.storage.log.log import Log
 

@@ -28,7 +28,7 @@ from flyq.records.builder import build_batch
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc, stamp_producer
 from flyq.records.message import Message
 from flyq.records.reader import read_records
-from flyq.replica.driver import PendingWrite
+from flyq.replica.driver import OutcomeReceiver
 from flyq.replica.partition import Partition
 from tests.support.brokers.heap_search import instances
 from tests.support.timeouts import LONG_MS
@@ -281,6 +281,6 @@ async def test_a_completed_produce_leaves_nothing_in_memory(rig: Any, sequence: 
                 stamp_producer(data, 5, 0, sequence)  # a gap: refused
             assert bool((await rig.produce_batch("t", data)).error) == (sequence >= 0)
         gc.collect()
-        return len(instances(PendingWrite, FlyqError))
+        return len(instances(OutcomeReceiver, FlyqError))
 
     assert await kept_after(20) == await kept_after(20)

@@ -78,6 +78,8 @@ def build(checkout: Path, commit: str, tree: Path) -> list[str]:
         shutil.copy(checkout / name, tree / "tests/runners/released")
     if _CONTEXTS in files:  # the release's copy lacks the fields that the contexts have gained since
         shutil.copy(checkout / _CONTEXTS, tree / _CONTEXTS)
+    if _DELAYED_WRITES in files:  # the release's copy replaces a method whose arguments have changed
+        shutil.copy(checkout / _DELAYED_WRITES, tree / _DELAYED_WRITES)
     if _PLAIN_RUNNER in files:  # the release's copy replaces runner classes that no longer exist
         shutil.copy(checkout / _PLAIN_RUNNER, tree / _PLAIN_RUNNER)
     if _COMMANDS in files and b"MARKED_SETTINGS" not in files[_COMMANDS][0]:

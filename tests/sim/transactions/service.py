@@ -14,12 +14,12 @@ from flyq.broker.transactions.timeouts import TransactionTimeouts
 from flyq.metadata.commands import transaction_commands as commands
 from flyq.metadata.commands.group_commands import KafkaOffset
 from flyq.metadata.commands.reply import Reply
+from flyq.model.acks import ACKS_ALL
 from flyq.model.errors import FlyqError, NotReady, OutcomeUnknown, StorageFull, TransactionNotReady, error_from_code
 from flyq.model.messages import transaction as messages
 from flyq.records.header import parse_header
 from flyq.replica.core import admission
 from flyq.replica.core.admission import Verdict
-from flyq.replica.core.produce import ACKS_ALL
 from tests.sim.transactions.attempts import Attempt, Input, Write
 from tests.sim.transactions.processes import Process, Result
 

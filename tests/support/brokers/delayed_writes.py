@@ -9,11 +9,11 @@ def delay_writes(monkeypatch, later):
     """Pass each write's result, or its future, through the coroutine function `later`."""
     produce = Partition.produce
 
-    def delayed(*arguments, may_defer=False, pending=None):
+    def delayed(*arguments, may_defer=False, receiver=None):
         outcome = asyncio.ensure_future(later(produce(*arguments)))
-        if pending is None:
+        if receiver is None:
             return outcome
-        outcome.add_done_callback(lambda _: pending.complete(outcome.result()))
-        return pending.result(outcome.get_loop())
+        outcome.add_done_callback(lambda _: receiver.complete(outcome.result()))
+        return None
 
     monkeypatch.setattr(Partition, "produce", delayed)

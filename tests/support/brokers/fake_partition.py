@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, NamedTuple
+from typing import Any
 
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.ids import PartitionId
@@ -12,12 +12,6 @@ from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.readable import StoredBatches, StoredRead
 from flyq.replica.waiters import Watchers
-
-
-class Outcome(NamedTuple):
-    base_offset: int
-    next_offset: int
-    offsets: tuple[int, ...] = ()
 
 
 class FakePartition:
@@ -68,19 +62,19 @@ class FakePartition:
         pass
 
     def produce(
-        self, data: memoryview, batches: Any, acks: int, leader_epoch: int, may_defer: bool = False, pending: Any = None
+        self, data: memoryview, batches: Any, acks: int, epoch: int, may_defer: bool = False, receiver: Any = None
     ) -> Any:
         base = len(self.produced)
         self.produced.append((bytes(data), acks))
-        outcome = Outcome(base, base + 1)
         if not self.responds_later:
-            return outcome
+            outcome = WriteOutcome(None, base, base + 1)
+            return outcome if receiver is None else receiver.complete(outcome)
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self.pending.append(future)
-        if pending is None:
+        if receiver is None:
             return future
-        future.add_done_callback(lambda _: pending.complete(_as_outcome(future)))
-        return pending.result(future.get_loop())
+        future.add_done_callback(lambda _: receiver.complete(_as_outcome(future)))
+        return None
 
     def append(self, *records: bytes) -> None:
         self.records += records

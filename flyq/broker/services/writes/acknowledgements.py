@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from flyq.broker.services.context import LogContext
-from flyq.broker.services.partition_errors import partition_error_fields
-from flyq.broker.write_request import API, WaitingRequests, Write, WriteRequest
+from flyq.broker.services.partition_errors import client_partition_error
+from flyq.broker.write_request import API, WaitingRequests, WriteRequest
+from flyq.model.acks import ACKS_ALL
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
-from flyq.model.messages.core import ProduceResult
 from flyq.model.request import StageTimer
 
 
@@ -21,10 +21,11 @@ class Acknowledgements(WaitingRequests):
         super().__init__()
         self._context = context
 
-    def fail(self, write: Write, error: FlyqError) -> None:
+    def count_error(self, error: FlyqError) -> None:
         self._context.metrics.item_error(API, error.code)
-        fields = partition_error_fields(self._context, write.id, error)
-        write.error, write.failure = error, ProduceResult(topic_id=write.topic_id, partition=write.partition, **fields)
+
+    def error_for_client(self, partition: PartitionId, error: FlyqError) -> FlyqError:
+        return client_partition_error(self._context, partition, error)
 
     def start_timing(self, request: WriteRequest, stages: StageTimer) -> Callable[[], None] | None:
         """A request with a queued append, which runs later, is not timed."""
@@ -51,8 +52,8 @@ class AckStages:
         self._unflushed = 0
         image = context.image()
         states = [image.partition(partition_id) for partition_id in waiting]
-        # A negative `acks` means acks=all.
-        self._awaits_followers = acks < 0 and any(state is not None and len(state.replicas) > 1 for state in states)
+        is_replicated = any(state is not None and len(state.replicas) > 1 for state in states)
+        self._awaits_followers = acks == ACKS_ALL and is_replicated
         for partition_id in waiting:
             partition = context.partitions.get(partition_id)
             if partition.config.flush_policy == "group":

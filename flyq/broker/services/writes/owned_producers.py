@@ -25,7 +25,9 @@ class OwnedProducers:
     def check(self, batches: Batches, peer: Peer, image: MetadataImage) -> None:
         """Raise `FencedProducer` unless the client owns every batch's producer id."""
         if image.access_version != self._version:
-            self._version, self._ids_have_owners, self._owners = image.access_version, ids_have_owners(image), {}
+            self._version = image.access_version
+            self._ids_have_owners = ids_have_owners(image)
+            self._owners = {}
         if not self._ids_have_owners:
             return
         principal = peer.principal

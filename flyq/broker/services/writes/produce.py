@@ -10,7 +10,7 @@ Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.kafka_level import KafkaLevel
@@ -59,51 +59,59 @@ class ProduceHandler:
         return result
 
     def submit(self, request: WriteRequest) -> None:
-        """Append the writes that have not been refused. If one fails, the others proceed."""
-        inline, transaction = InlineCheck(), None
+        """Append the writes that have no error yet. If one fails, the others proceed."""
+        inline = InlineCheck()
+        transaction = None
         if request.transactional_id is not None:
             transaction = self._early_writes.begin(request.transactional_id, request.message())
         for write in request.writes:
-            if write.failure is None:
+            if write.error is None:
                 try:
                     self._append(request, write, inline, transaction)
                 except FlyqError as error:
-                    self._waiting.fail(write, error)
+                    write.error = error
+                    self._waiting.count_error(error)
         request.submitted(self._waiting)
 
     def _append(
         self, request: WriteRequest, write: Write, inline: InlineCheck, transaction: TransactionalRequest | None
     ) -> None:
-        data, acks, epoch = write.data, request.acks, write.leader_epoch
-        partition = write.served = self._led_partition(_partition_id((write.topic_id, write.partition)))
-        topic, config, image = partition.topic, partition.config, self._image()
+        """Validate a write, and pass it to its partition or to a queue. Raises `FlyqError` if it fails at once."""
+        partition = self._led_partition(_partition_id((write.topic_id, write.partition)))
+        write.served = partition
+        topic = partition.topic
         if topic in INTERNAL_TOPICS:
             raise InternalTopic(f"topic {topic} is internal; clients cannot write to it")
+        config = partition.config
+        image = self._image()
+        data = write.data
         batches = check_produced(data, config.max_message_bytes, request.magic, transaction is not None)
         # With `resume`, a producer for which the partition has no state may start at any sequence number (P6).
         if write.resume:
             batches = ResumingBatches(batches)
         self._producers.check(batches, request.peer, image)
         prepare = needs_worker(config, data, batches, inline)
+
+        acks = request.acks
+        epoch = write.leader_epoch
         if transaction is not None:
             append = partial(self._queued.add, partition, data, batches, acks, epoch, prepare)
-            if delayed := self._early_writes.delay(transaction, partition, batches[0][1], append):
-                request.wait_for(write, delayed)
+            _, first_header = batches[0]
+            if delayed := self._early_writes.delay(transaction, partition, first_header, append):
+                request.wait_for(write, delayed, self._waiting)
                 return
-        # Queue the append if it must wait: for a worker, for an earlier append to the partition, or for the cluster to
-        # activate the feature level that allows Kafka's batch format.
-        if (
-            prepare
-            or (self._queued_partitions and partition.id in self._queued_partitions)
-            or (request.magic == MAGIC_KAFKA and image.feature_level < KAFKA_LEVEL)
-        ):
-            request.wait_for(write, self._queued.add(partition, data, batches, acks, epoch, prepare))
+        follows_queued_append = bool(self._queued_partitions) and partition.id in self._queued_partitions
+        needs_kafka_level = request.magic == MAGIC_KAFKA and image.feature_level < KAFKA_LEVEL
+        if prepare or follows_queued_append or needs_kafka_level:
+            queued = self._queued.add(partition, data, batches, acks, epoch, prepare)
+            request.wait_for(write, queued, self._waiting)
             return
+
         # The stages of a sampled request can be timed only if its append is not deferred.
         may_defer = transaction is None and request.stages is None
-        outcome: Any = partition.produce(data, batches, acks, epoch, may_defer=may_defer, pending=write)
-        if outcome is None:
-            request.wait_for(write, None)
-        else:
-            write.stored(outcome)
+        partition.produce(data, batches, acks, epoch, may_defer=may_defer, receiver=write)
+        if write.error is not None:
+            raise write.error
+        if not write.has_outcome:
+            request.wait_for(write, None, self._waiting)
         self._metrics.topic(topic).received(config, len(data), batches, self._wall_ms())

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import client_partition_error
 from flyq.broker.write_request import API, Write, WriteRequest
-from flyq.model.errors import FencedLeaderEpoch, InvalidRequest, NotLeader
-from flyq.model.messages.core import ProduceRequest, ProduceResponse, ProduceResult
+from flyq.model.errors import FencedLeaderEpoch, FlyqError, InvalidRequest, NotLeader
+from flyq.model.messages.core import ProduceRequest, ProduceResponse, ProduceResult, error_fields
 from flyq.model.request import Reply, ServiceRequest
 from flyq.net.client_activity import ClientActivity
 
@@ -21,16 +21,18 @@ class MessageWrites(WriteRequest):
 
     def __init__(self, request: ServiceRequest[ProduceRequest], context: LogContext) -> None:
         """Raises `InvalidRequest` if the partitions' sizes do not add up to the length of the payload."""
-        message, payload = request.message, request.payload
+        message = request.message
+        payload = request.payload
         super().__init__(request.peer, message.acks, message.timeout_ms, message.format, request.stages)
         self._context = context
         self.transactional_id = message.transactional_id
         if self.transactional_id is not None:
             self.add_partitions = message.add_partitions
-        start, size = 0, len(payload)
+        size = len(payload)
+        start = 0
         for item in message.partitions:
             end = start + item.size
-            data = payload if end - start == size else payload[start:end]
+            data = payload if item.size == size else payload[start:end]  # a lone partition needs no new view
             self.writes.append(Write(item.topic_id, item.partition, data, item.leader_epoch, item.resume))
             start = end
         if start != size:
@@ -65,8 +67,9 @@ class MessageWrites(WriteRequest):
 
 
 def _result(write: Write) -> ProduceResult:
-    if write.failure is not None:
-        return write.failure
+    if write.error is not None:
+        assert isinstance(write.error, FlyqError)  # any other exception fails the whole request
+        return ProduceResult(topic_id=write.topic_id, partition=write.partition, **error_fields(write.error))
     # Positional arguments, for speed. The first three are the error fields.
     return ProduceResult(
         0, "", None, write.topic_id, write.partition, write.base_offset, write.next_offset, [*write.offsets],

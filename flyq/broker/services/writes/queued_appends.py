@@ -12,9 +12,7 @@ from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.served_partitions import Appended, Batches, ServedPartition
 from flyq.broker.services.writes.batch_rewriter import BatchRewriter, with_append_times
 from flyq.broker.services.writes.preparation import checks_records, rewrites
-from flyq.model.errors import (
-    RejectedByValidator,
-)
+from flyq.model.errors import RejectedByValidator
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.checks.record_check import RecordCheck
@@ -66,7 +64,8 @@ class QueuedAppends:
         append_done: asyncio.Future[None],
     ) -> Appended:
         """Prepare the batches if `config` is given, wait for the previous request, append, and unblock the next one."""
-        resuming, size = isinstance(batches, ResumingBatches), len(data)
+        resuming = isinstance(batches, ResumingBatches)
+        size = len(data)
         is_kafka = batches[0][1].magic == MAGIC_KAFKA
         async with AsyncExitStack() as stack:
             try:
@@ -89,6 +88,7 @@ class QueuedAppends:
                     await self._kafka_level.activate()
                 end = partition.log_end_offset
                 outcome = partition.produce(data, batches, acks, leader_epoch)
+                assert outcome is not None
                 self._metrics.topic(partition.topic).received(partition.config, size, batches, self._context.wall_ms())
             finally:
                 append_done.set_result(None)
@@ -109,12 +109,15 @@ class QueuedAppends:
     ) -> tuple[memoryview, Batches]:
         """Validate the records and run the topic's validators, in workers. Returns the bytes and headers to append."""
         if checks_records(config, batches):
-            now_ms, limit = self._context.wall_ms(), config.max_message_bytes
+            now_ms = self._context.wall_ms()
+            limit = config.max_message_bytes
             check = RecordCheck(data, batches, keyed=config.compacts, now_ms=now_ms, max_batch_bytes=limit)
             data, batches = await check.run(self._workers)
-            for position, header in batches if limits_timestamps(config) else ():
-                batch = data[position : position + header.size]
-                await budget.run(self._workers, partial(check_timestamps, batch, header, config, now_ms), produce=True)
+            if limits_timestamps(config):
+                for position, header in batches:
+                    batch = data[position : position + header.size]
+                    job = partial(check_timestamps, batch, header, config, now_ms)
+                    await budget.run(self._workers, job, produce=True)
         chain = chain_of(config.validators)
         if chain is not None and chain.isolated:
             # Slow validators get their own threads, so that they cannot starve the shared workers.
@@ -122,9 +125,9 @@ class QueuedAppends:
             await asyncio.get_running_loop().run_in_executor(threads, self._isolation.check, topic, chain.rules, data)
         elif chain is not None:
             # A job holds its decompression memory budget until it ends, so compressed batches get one job each.
-            for job_batches in (
-                [[batch] for batch in batches] if any(header.codec for _, header in batches) else [batches]
-            ):
+            is_compressed = any(header.codec for _, header in batches)
+            jobs = [[batch] for batch in batches] if is_compressed else [batches]
+            for job_batches in jobs:
                 await budget.run(self._workers, partial(chain.check, topic, data, job_batches), produce=True)
         return data, batches
 

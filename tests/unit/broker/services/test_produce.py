@@ -176,11 +176,10 @@ async def test_a_late_failure_is_the_partition_s_error(partition: Any, make_part
 
 @pytest.fixture
 def writes(partition: Any) -> list[Any]:
-    """The `pending` arguments of the partition's appends, which the test completes as the replication driver does."""
+    """The `receiver` arguments of the partition's appends, which the test completes as the replication driver does."""
 
-    def append(*_: Any, pending: Any, **__: Any) -> Any:
-        writes.append(pending)
-        return pending.result(asyncio.get_running_loop())
+    def append(*_: Any, receiver: Any, **__: Any) -> None:
+        writes.append(receiver)
 
     writes: list[Any] = []
     partition.produce = append
