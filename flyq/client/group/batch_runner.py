@@ -9,11 +9,10 @@ import asyncio
 from collections.abc import Iterable
 from itertools import chain
 from operator import attrgetter, itemgetter
-from typing import Any
 
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.item import SPLIT, Item, State
-from flyq.client.group.runner import Runner
+from flyq.client.group.runner import Runner, RunnerInputs
 from flyq.client.handler_batches import HandlerBatch, batch_of, records_of, split
 from flyq.client.handlers.failure import Failure
 from flyq.client.records import ConsumerRecord
@@ -23,8 +22,8 @@ from flyq.model.dead_letters import REPLAY_HEADER
 class BatchRunner(Runner):
     """A `Runner` whose items are batches. Its settings have a `BatchDeserializer`."""
 
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
+    def __init__(self, inputs: RunnerInputs) -> None:
+        super().__init__(inputs)
         assert self._settings.batching is not None
         self._size, self._wait_seconds = self._settings.batching
         self._open: dict[AssignedPartition, Item] = {}

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from flyq.client.events import log
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.commit_window import CommitWindow
-from flyq.client.group.confirmation import Confirmation, writable_at
+from flyq.client.group.confirmation import Confirmation, ConfirmationInputs, writable_at
 from flyq.client.group.transaction_offsets import TransactionOffsets
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.failure import describe
@@ -37,8 +37,8 @@ _REDELIVERED = "the records since the last commit will be delivered again"
 class ConfirmAtCommit(Confirmation):
     """Commits wait for the sends of the finished records."""
 
-    def __init__(self, *arguments: Any, offsets: TransactionOffsets) -> None:
-        super().__init__(*arguments)
+    def __init__(self, inputs: ConfirmationInputs, *, offsets: TransactionOffsets) -> None:
+        super().__init__(inputs)
         self._offsets = offsets
         self._finished: list[Unconfirmed] = self._run.attempts.finished_sends
         self._confirming: list[Unconfirmed] = []

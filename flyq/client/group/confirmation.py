@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
@@ -72,17 +72,25 @@ class Run(Protocol):
         """Return whether the run waits for `closing` instead of the caller."""
 
 
+class ConfirmationInputs(NamedTuple):
+    """What a runner gives to every kind of `Confirmation`."""
+
+    run: Run
+    cluster: Cluster
+    session: GroupSession
+    settings: RunSettings
+    dead_letters: DeadLetters
+
+
 class Confirmation:
     """An attempt succeeds only once its sends are stored, so every finished record may be committed."""
 
-    def __init__(
-        self, run: Run, cluster: Cluster, session: GroupSession, settings: RunSettings, dead_letters: DeadLetters
-    ) -> None:
-        self._run = run
-        self._cluster = cluster
-        self._session = session
-        self._settings = settings
-        self._dead_letters = dead_letters
+    def __init__(self, inputs: ConfirmationInputs) -> None:
+        self._run = inputs.run
+        self._cluster = inputs.cluster
+        self._session = inputs.session
+        self._settings = inputs.settings
+        self._dead_letters = inputs.dead_letters
         self._loop = asyncio.get_running_loop()
 
     # -- start and end ---------------------------------------------------------------------------------------
