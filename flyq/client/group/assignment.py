@@ -90,7 +90,7 @@ class AssignedPartition:
         state: The fetch state, or None until the committed offset has been fetched.
         running_count: The number of records that the handlers of `consumer.run` are processing.
         highest_started: The highest offset for which a handler has started.
-        singly_until: A batch handler gets the records up to this offset one at a time.
+        unbatched_until: A batch handler gets the records up to this offset one at a time.
         ready: Whether records may be delivered.
         is_seek_provisional: Whether `done` comes from a seek that may be committed only once the partition is ready.
         reset_offset: The target of an offset reset. `done` is set to it once the earlier records are processed.
@@ -115,10 +115,10 @@ class AssignedPartition:
         "rewind_offset",
         "running_count",
         "serial",
-        "singly_until",
         "state",
         "tp",
         "tracker",
+        "unbatched_until",
     )  # fmt: skip
 
     def __init__(self, key: PartitionKey, serial: int) -> None:
@@ -133,7 +133,7 @@ class AssignedPartition:
         self.tracker: CommitTracker | None = None
         self.running_count = 0
         self.highest_started = -1
-        self.singly_until = -1
+        self.unbatched_until = -1
         self.ready = False
         self.is_seek_provisional = False
         self.reset_offset: int | None = None

@@ -42,7 +42,7 @@ class BatchRunner(Runner):
             self._close(item)  # it is stale, so the scheduler drops it
         start = 0
         while start < len(records):
-            is_single = records[start].offset <= owned.singly_until
+            is_single = records[start].offset <= owned.unbatched_until
             start += self._add_to_batch(owned, tracker, records[start : start + self._size], is_single=is_single)
         self._update_max_outstanding()
 
