@@ -223,7 +223,8 @@ class Client:
             acks: Wait for no acknowledgement (`0`), the leader (`1`) or all in-sync replicas (`"all"`).
             enable_idempotence: Prevent duplicates from retries. `None` enables it if `acks="all"`.
             linger_ms: How long a batch may wait for more records. By default, it waits only while the producer is busy.
-            batch_size: The batch size limit in bytes. A larger record gets its own batch.
+            batch_size: The size limit of a batch in bytes, not in records as for `Consumer.run`. A larger record gets
+                its own batch.
             buffer_memory: The maximum bytes of undelivered records.
             max_in_flight: The maximum number of requests in flight per broker.
             max_request_bytes: The size limit of requests and records. With `None`, requests hold up to 4 MiB and a

@@ -738,7 +738,7 @@ class Consumer(Generic[K, V]):
             batch_size: Call the handler with a list of up to this many records of one partition, in order. A partition
                 has one call at a time, whatever `ordering` is, and the other arguments apply to a list as to a record.
                 After its last attempt, its records are handled in lists of one, and only those become dead letters.
-                It cannot be used with `confirm="commit"`.
+                It counts records, not bytes as for a producer, and cannot be used with `confirm="commit"`.
             batch_wait_ms: How long the first record of a list that is not full waits for more.
             rate_limit: The most calls per second, minute or hour, such as `"5/s"`, `"100/m"` or `"1000/h"`, including
                 retries. The calls are evenly spaced.
