@@ -37,6 +37,7 @@ from flyq.model.errors import FlyqError
 
 CLEANUP_SECONDS = 5.0
 """How long a cancelled coroutine may continue, within another time limit, before it counts as hung."""
+_MIN_CLEANUP_SECONDS = 1.0
 _NOT_ASYNC_WARNING = (
     "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
     "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
@@ -94,8 +95,9 @@ class Attempts:
         self._on_hung = on_hung
         self._stop_run = stop_run
         self._take_next = take_next
-        self._on_call, children, _ = settings.supervision or Supervision()
-        self._is_isolated = children is not None
+        supervision = settings.supervision or Supervision()
+        self._on_call = supervision.on_call
+        self._is_isolated = supervision.children is not None
         self._tracked_producer = settings.producer if settings.exactly_once is None else None
         self._is_supervised = settings.supervision is not None
         # The run's context already describes a first attempt at a record. The default executor needs the call itself.
@@ -103,14 +105,14 @@ class Attempts:
         self._is_blocking = settings.has_blocking_producer
         self._confirms_sends = settings.confirm == "attempt"
         self.finished_sends: list[Any] = []
-        self.can_defer = self._tracked_producer is not None and self._confirms_sends
-        self.can_defer &= not self._is_blocking and not spans.is_on and settings.batching is None
+        awaits_sends = self._tracked_producer is not None and self._confirms_sends and not self._is_blocking
+        self.can_defer = awaits_sends and not spans.is_on and settings.batching is None
         self.window = Window(settings.concurrency, settings.producer.settings.buffer_memory if self.can_defer else 0)
         self._accumulator: Any = settings.producer._writer.accumulator if self.can_defer else None
         # Threads, and under supervision a handler's leftover tasks, keep referring to their call.
         self._reuses_calls = settings.executor is None and not self._is_supervised
         self.series_handler: Callable[..., Any] | None = None
-        self._caller = children or self._new_caller(checked_handler(handler, settings))
+        self._caller = supervision.children or self._new_caller(checked_handler(handler, settings))
         self._warn_if_not_async = settings.concurrency > 1
         self._forks = _forks
         self.make = with_origin(self._traced if spans.is_on else self._make)
@@ -134,10 +136,16 @@ class Attempts:
             return failure
 
     async def _make(self, call: Call, series: Series | None = None) -> Failure | None:
-        self.running[call] = failure = None
+        """Make the attempt and, after each success, the next one of `series`. See the attribute `make`.
+
+        The steps are not functions of their own, because a call would cost as much as a short handler.
+        """
+        failure = None
+        self.running[call] = None
         token = current_call.set(call) if call.number > 1 or self._publishes_calls else None
         call.started = started = boot_time()
-        caller, producer = self._caller, self._tracked_producer
+        caller = self._caller
+        producer = self._tracked_producer
         try:
             while True:
                 for name, _ in call.record.headers:
@@ -171,14 +179,16 @@ class Attempts:
                         self.finished_sends.append(call.sends)
                     else:
                         # The producer's timeout applies from here, so that an outage is not taken for a hung handler.
-                        started, call.started = call.started, inf
+                        started = call.started
+                        call.started = inf
                         if call.sends is not None and call.sends.needs_confirmation():
                             await call.sends.confirm()
                 except BaseException as error:
                     if type(error) is GeneratorExit and not self._is_current(call):
                         token = None  # the task is being garbage collected, in another context
                         raise
-                    started = started if call.started == inf else call.started
+                    if call.started != inf:  # the time limit began anew, as it does when a thread takes the call
+                        started = call.started
                     failure = await self._failure(call, error)
                     break
                 if series is None or not self._reuses_calls or next(series, None) is None:
@@ -220,7 +230,8 @@ class Attempts:
     async def confirm(self, call: Call) -> Failure | None:
         """Wait for the outcome of an unconfirmed attempt."""
         assert call.sends is not None
-        call.task, failure = asyncio.current_task(), None
+        call.task = asyncio.current_task()
+        failure = None
         try:
             await call.sends.confirm()
         except (Exception, asyncio.CancelledError) as error:
@@ -254,7 +265,8 @@ class Attempts:
         if issubclass(kind, asyncio.CancelledError):
             if call.task.cancelling():
                 raise error
-            cause, error = error, RuntimeError(CANCELLED_OPERATION)
+            cause = error  # the handler has awaited something that was cancelled
+            error = RuntimeError(CANCELLED_OPERATION)
             error.__cause__ = cause
         # On an application's own event loop, `SystemExit` and `KeyboardInterrupt` keep their meaning.
         elif kind is ExecutorFailed or (not issubclass(kind, Exception) and not self._is_supervised):
@@ -267,7 +279,8 @@ class Attempts:
     def _continue_series(self, call: Call) -> bool:
         """In the handler's thread, finish the call's record and start the next in its place, if there is one."""
         assert self._take_next is not None
-        topic, started = call.record.topic, call.started
+        topic = call.record.topic
+        started = call.started
         with call.lock:
             if call.is_abandoned or call.lost_output is not None or self.hung or not self._take_next(call):
                 return False
@@ -280,8 +293,11 @@ class Attempts:
 
     def enforce_time_limit(self, now: float, lacks_threads: bool) -> None:
         """`lacks_threads` says that hung calls are filling the default executor."""
-        limit, self.starved = self._settings.time_limit.seconds, 0
-        for call in [call for call in self.running if now - call.started >= limit and not call.is_abandoned]:
+        limit = self._settings.time_limit.seconds
+        cleanup_seconds = min(CLEANUP_SECONDS, max(limit, _MIN_CLEANUP_SECONDS))
+        overdue = [call for call in self.running if now - call.started >= limit and not call.is_abandoned]
+        self.starved = 0
+        for call in overdue:
             with call.lock:
                 assert call.task is not None
                 if call.timed_out_at is None:
@@ -293,7 +309,7 @@ class Attempts:
                     call.timed_out_at = now
                     if not call.in_executor:
                         call.task.cancel()
-                if call.in_executor or now - call.timed_out_at >= min(CLEANUP_SECONDS, max(limit, 1.0)):
+                if call.in_executor or now - call.timed_out_at >= cleanup_seconds:
                     self._give_up(call)
 
     def _give_up(self, call: Call) -> None:

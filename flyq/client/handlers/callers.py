@@ -86,14 +86,16 @@ class ThreadCaller:
     async def __call__(self, call: Call) -> Any:
         producer = None if call.sends is None else call.sends.producer
         if producer is not None and not self._settings.has_blocking_producer:
-            server, loop = ProducerServer(producer), asyncio.get_running_loop()
+            server = ProducerServer(producer)
+            loop = asyncio.get_running_loop()
             producer = RemoteProducer(partial(_request_from_thread, server, loop, copy_context(), call))
         record = None if self._decodes_in_thread else self._decode(call)
         context = copy_context()
         context.run(current_call.set, call)
         caller = CallerContext(self._settings.context_scope, context)
         work = partial(self._spans.bind(self._in_thread), call, record, producer, caller)
-        call.is_queued, call.lock = True, threading.Lock()
+        call.is_queued = True
+        call.lock = threading.Lock()
         return await _submit(self._executor, call, work)
 
     def _decode(self, call: Call) -> AnyRecord:
@@ -102,7 +104,8 @@ class ThreadCaller:
         if not self._decoding.acquire(blocking=False):
             call.is_queued = True
             self._decoding.acquire()
-            call.started, call.is_queued = boot_time(), False
+            call.started = boot_time()
+            call.is_queued = False
         try:
             return deserializer.deserialize(call.record)
         finally:
@@ -111,7 +114,9 @@ class ThreadCaller:
     def _in_thread(self, call: Call, record: AnyRecord | None, producer: Any, caller: CallerContext) -> Any:
         if call.is_abandoned:  # the run has ended
             return None
-        call.thread, call.started, call.is_queued = threading.get_ident(), boot_time(), False
+        call.thread = threading.get_ident()
+        call.started = boot_time()
+        call.is_queued = False
         call_handler = partial(self._call_handler, call, record, producer)
         try:
             return self._call_series(call, call_handler, caller.for_this_thread(call))
@@ -119,7 +124,8 @@ class ThreadCaller:
             return Failed(assess(error, call, self._settings.retry))
 
     def _call_series(self, call: Call, call_handler: Callable[[], Any], run: RunInContext) -> Any:
-        deadline, take_next = call.started + _SERIES_SECONDS, self._take_next
+        deadline = call.started + _SERIES_SECONDS
+        take_next = self._take_next
         while (coroutine := run(call_handler)) is None:
             if take_next is None or call.started >= deadline or not take_next(call):
                 break

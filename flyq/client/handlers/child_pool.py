@@ -185,7 +185,8 @@ class ChildPool:
             return Finished(failure._replace(is_retriable=call.number < call.limit), False)
         assert isinstance(message, Finished)
         child.take_start()
-        child.is_busy, child.calls = False, child.calls + 1
+        child.is_busy = False
+        child.calls += 1
         if message.is_reusable and child.calls != self._settings.max_jobs and not self._is_too_large(child):
             self._idle.put_nowait(child)
         else:

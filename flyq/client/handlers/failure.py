@@ -136,9 +136,11 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
         _or_default(lambda: _drop_calling_frames(error), None)
     # These have a meaning to generators and event loops, so they must not be raised again.
     if issubclass(type(error), StopIteration) or not issubclass(type(error), Exception):
-        cause, error = error, RuntimeError(f"the handler raised {describe(error).text}")
+        cause = error
+        error = RuntimeError(f"the handler raised {describe(cause).text}")
         error.__cause__ = cause
-    is_retriable, delay = _or_default(lambda: _decide(error, call, retry), (call.number < call.limit, None))
+    default_decision = call.number < call.limit, None
+    is_retriable, delay = _or_default(lambda: _decide(error, call, retry), default_decision)
     causes = _or_default(lambda: [cause for cause in with_causes(error) if isinstance(cause, FlyqError)], [])
     return describe(error)._replace(
         is_retriable=is_retriable,
@@ -161,13 +163,15 @@ def _drop_calling_frames(error: BaseException) -> None:
 
 
 def _decide(error: BaseException, call: Call, retry: Retry) -> tuple[bool, float | None]:
+    """Return whether another attempt follows, and the delay of a `RetryAfter`."""
     is_undecodable = isinstance(error, UndecodableRecord) and error.record is call.record
     raised = error.__cause__ if is_undecodable else error
     while isinstance(raised, ExceptionGroup) and len(raised.exceptions) == 1:  # from a task group
         raised = raised.exceptions[0]
     if isinstance(raised, RetryAfter):
         return call.number < call.limit, float(raised.seconds)
-    if isinstance(raised, Fail) or (is_undecodable and not (_is_outage(error, call) or _is_io_error(raised))):
+    is_malformed = is_undecodable and not (_is_outage(error, call) or _is_io_error(raised))
+    if isinstance(raised, Fail) or is_malformed:
         return False, None
     candidates = with_causes(error) if is_undecodable else [error]
     return any(isinstance(each, Exception) and retry.may_follow(call.number, each) for each in candidates), None
@@ -183,6 +187,7 @@ def _is_io_error(error: BaseException | None) -> bool:
 
 
 def _or_default(function: Callable[[], T], default: Any) -> T:
+    """Call a function that uses the application's exception, whose methods may raise anything."""
     try:
         return function()
     except BaseException:

@@ -42,6 +42,9 @@ _HAND_OVER_SECONDS = 1.0
 """How long a task that a handler has started waits for that handler when it closes its reader."""
 _MIN_HUNG_SECONDS = 60.0
 """A run that nothing restarts waits for hung handlers for another time limit, and at least this long."""
+_BUSY_FRACTION = 0.8
+"""The default executor lacks threads once all have been busy for this part of the time limit. It is less than 1,
+because their calls may have started a little later than the attempts that wait for a thread."""
 
 HUNG = "hung_handlers"
 """A detail of `HandlerFailed`: only a new process can continue."""
@@ -258,9 +261,9 @@ class HandlerRun(ABC):
     def _check(self, now: float) -> None:
         limit = self._settings.time_limit.seconds
         busy_seconds = 0.0 if self._default_executor is None else self._default_executor.busy_seconds(now)
-        # The calls in its threads may have started a little later than the attempts that wait for those threads.
-        self.attempts.enforce_time_limit(now, busy_seconds >= 0.8 * limit)
-        if not self._is_blocked(busy_seconds >= limit and not self.attempts.uses_default_executor()):
+        self.attempts.enforce_time_limit(now, lacks_threads=busy_seconds >= _BUSY_FRACTION * limit)
+        hung_calls_fill_executor = busy_seconds >= limit and not self.attempts.uses_default_executor()
+        if not self._is_blocked(hung_calls_fill_executor):
             self._unblocked_at = now
         elif self._is_supervised or now - self._unblocked_at >= max(limit, _MIN_HUNG_SECONDS):
             self._stop_as_blocked()

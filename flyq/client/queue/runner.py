@@ -99,7 +99,8 @@ class JobRunner(HandlerRun):
     def _dispatch(self) -> None:
         shared = self._shared
         if shared.error is not None:
-            self._error, shared.error = self._error or shared.error, None
+            self.set_error(shared.error)
+            shared.error = None
             self._stopping.set()
         if self._stopping.is_set():
             self._jobs.stop_reading()
@@ -147,7 +148,8 @@ class JobRunner(HandlerRun):
         if not self._pass_deadline and self._settings.executor is None:
             self._pass_deadline = job.since + PASS_SECONDS
             self._loop.call_soon(self._end_pass)
-        deadline, context = self._pass_deadline, copy_context()
+        deadline = self._pass_deadline
+        context = copy_context()
         try:
             while (failure := await self.attempts.make(call)) is None and self._may_continue(call, deadline, context):
                 following = Call(call.record, call.number, call.limit, call.item, call.task)
@@ -186,7 +188,10 @@ class JobRunner(HandlerRun):
             return False
         if (job := self._jobs.accept_and_take(call.item)) is None:
             return False
-        call.item, call.record, call.number, call.started = job, job.record, job.count, job.since
+        call.item = job
+        call.record = job.record
+        call.number = job.count
+        call.started = job.since
         return True
 
     # -- failures --------------------------------------------------------------------------------------------
