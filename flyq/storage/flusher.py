@@ -11,11 +11,14 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import LogClosed, StorageFailed
+
+A = TypeVar("A")
+T = TypeVar("T")
 
 WRITE_BACK_THRESHOLD = 24
 """With at least this many dirty logs, a syncfs before their fsyncs saves time: 36 ms instead of 88 ms for 500 logs
@@ -67,7 +70,9 @@ class Flusher:
         self._on_failure = on_failure
         self._clock = clock
         self._on_sync = on_sync
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._idle: list[threading.Condition] = []
+        """The condition on which each idle thread waits, in the order in which they became idle."""
         self._waiting: dict[int, _Request] = {}
         self._queued_log_ids: deque[int] = deque()
         # These requests have been through a syncfs, and each still needs the fsync of its own log.
@@ -89,7 +94,7 @@ class Flusher:
         must notify the waiters. Raises `StorageFailed` after a failure and `LogClosed` after `close`.
         """
         key = id(log)
-        with self._changed:
+        with self._lock:
             if self._failure is not None:
                 raise self._failure
             if self._closing:
@@ -99,7 +104,7 @@ class Flusher:
                 request = self._waiting[key] = _Request(log, 0.0 if self._clock is None else self._clock.monotonic())
                 if key not in self._running:
                     self._queued_log_ids.append(key)
-                    self._changed.notify()
+                    self._wake(1)
             request.callbacks.append(callback)
 
     @property
@@ -113,7 +118,7 @@ class Flusher:
 
     def queued_since(self) -> list[float]:
         """Return when the first request of each queue was submitted. These requests are waiting for a thread."""
-        with self._changed:
+        with self._lock:
             first = [self._written_back[0]] if self._written_back else []
             if self._queued_log_ids:
                 first.append(self._waiting[self._queued_log_ids[0]])
@@ -121,76 +126,96 @@ class Flusher:
 
     def close(self) -> None:
         """Finish the submitted requests, then stop the threads. Idempotent."""
-        with self._changed:
+        with self._lock:
             self._closing = True
-            self._changed.notify_all()
+            self._wake(len(self._threads))
         for thread in self._threads:
             if thread is not threading.current_thread():
                 thread.join()
 
     def _work(self) -> None:
-        while True:
-            requests = self._take_requests()
-            if not requests:
-                return
+        wakeup = threading.Condition(self._lock)
+        while requests := self._take_requests(wakeup):
             try:
-                self._process_timed(requests)
+                if len(requests) == 1:
+                    self._sync(requests[0])
+                else:
+                    self._write_back(requests)
             except Exception as error:  # after any error, the data cannot be assumed durable
                 self._fail(error)
             if len(requests) == 1:
                 self._release(requests[0])
 
-    def _process_timed(self, requests: list[_Request]) -> None:
-        if self._clock is None:
-            self._process(requests)
-            return
-        started = self._start_times[id(requests)] = self._clock.monotonic()
-        try:
-            self._process(requests)
-        finally:
-            del self._start_times[id(requests)]
-        if self._on_sync is not None:
-            self._on_sync(self._clock.monotonic() - started)
-
-    def _take_requests(self) -> list[_Request]:
+    def _take_requests(self, wakeup: threading.Condition) -> list[_Request]:
         """Wait for work and return one request, or all queued requests if there are many. `[]` stops the thread."""
-        with self._changed:
+        with self._lock:
             while self._failure is None:
                 if self._written_back:
                     return [self._written_back.popleft()]
+                if len(self._queued_log_ids) >= WRITE_BACK_THRESHOLD:
+                    return [self._take_queued() for _ in range(len(self._queued_log_ids))]
                 if self._queued_log_ids:
-                    count = len(self._queued_log_ids) if len(self._queued_log_ids) >= WRITE_BACK_THRESHOLD else 1
-                    keys = [self._queued_log_ids.popleft() for _ in range(count)]
-                    self._running.update(keys)
-                    return [self._waiting.pop(key) for key in keys]
+                    return [self._take_queued()]
                 if self._closing and not self._running:
                     return []
-                self._changed.wait()
+                self._idle.append(wakeup)
+                wakeup.wait()
         return []
 
-    def _process(self, requests: list[_Request]) -> None:
-        if len(requests) == 1:
-            _sync(requests[0])
-            return
-        self._fs.write_back(self._data_dir)
-        with self._changed:  # spread the per-log syncs over all threads
+    def _take_queued(self) -> _Request:
+        key = self._queued_log_ids.popleft()
+        self._running.add(key)
+        return self._waiting.pop(key)
+
+    def _wake(self, count: int) -> None:
+        """Wake up to `count` idle threads. The caller holds the lock.
+
+        The thread that worked last is woken first. That costs less CPU time than waking the threads in turn, as one
+        shared condition would.
+        """
+        for _ in range(min(count, len(self._idle))):
+            self._idle.pop().notify()
+
+    def _sync(self, request: _Request) -> None:
+        end = self._timed(_sync_unless_closed, request.log)
+        if end is not None:
+            for callback in request.callbacks:
+                callback(end)
+
+    def _write_back(self, requests: list[_Request]) -> None:
+        self._timed(self._fs.write_back, self._data_dir)
+        with self._lock:  # spread the per-log syncs over all threads
             self._written_back.extend(requests)
-            self._changed.notify_all()
+            self._wake(len(self._threads))
+
+    def _timed(self, operation: Callable[[A], T], argument: A) -> T:
+        """Run a disk operation, list it in `running_since` meanwhile, and report its duration."""
+        if self._clock is None:
+            return operation(argument)
+        thread = threading.get_ident()
+        started = self._start_times[thread] = self._clock.monotonic()
+        try:
+            result = operation(argument)
+        finally:
+            del self._start_times[thread]
+        if self._on_sync is not None:
+            self._on_sync(self._clock.monotonic() - started)
+        return result
 
     def _release(self, request: _Request) -> None:
         """Mark a log's sync as finished, and queue the log again if more requests arrived during the sync.
 
         This thread takes the next request itself, so it wakes only enough threads for the rest, to avoid contention.
         """
-        with self._changed:
+        with self._lock:
             key = id(request.log)
             self._running.discard(key)
             if key in self._waiting:
                 self._queued_log_ids.append(key)
             if self._closing:
-                self._changed.notify_all()
+                self._wake(len(self._threads))
             elif len(self._queued_log_ids) > 1:
-                self._changed.notify(len(self._queued_log_ids) - 1)
+                self._wake(len(self._queued_log_ids) - 1)
 
     def _fail(self, error: Exception) -> None:
         """Stop all flushing and report the first error. A failed sync is never retried (S3)."""
@@ -199,21 +224,19 @@ class Flusher:
             if isinstance(error, StorageFailed)
             else StorageFailed(f"a sync under {self._data_dir} failed: {error}; unflushed data may be lost")
         )
-        with self._changed:
+        with self._lock:
             first = self._failure is None
             if first:
                 self._failure = failure
             self._waiting.clear()
             self._queued_log_ids.clear()
-            self._changed.notify_all()
+            self._wake(len(self._threads))
         if first:
             self._on_failure(failure)
 
 
-def _sync(request: _Request) -> None:
+def _sync_unless_closed(log: Flushable) -> int | None:
     try:
-        end = request.log.sync()
+        return log.sync()
     except LogClosed:  # for example, the log was deleted; this is not a disk failure
-        return
-    for callback in request.callbacks:
-        callback(end)
+        return None

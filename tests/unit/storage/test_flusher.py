@@ -20,6 +20,7 @@ from flyq.storage.flusher import WRITE_BACK_THRESHOLD, Flusher
 from flyq.storage.log.log import Log as StoredLog
 from tests.support.clock import ManualClock
 from tests.support.storage.sim_filesystem import SimFileSystem
+from tests.support.waiting import block_until
 
 WAIT = 10.0
 
@@ -90,6 +91,16 @@ def test_requests_during_a_sync_share_the_next_one(make: Callable[[int], Flusher
     reported = [ends.get(timeout=WAIT) for _ in range(4)]
     assert reported == [("first", 10), ("second", 40), ("third", 40), ("fourth", 40)]
     assert log.syncs == 2
+
+
+def test_consecutive_syncs_use_one_thread(make, gate) -> None:
+    flusher, log = make(4), Log(gate)
+    gate.set()
+    threads = SimpleQueue()
+    for _ in range(8):
+        block_until(lambda: len(flusher._idle) == 4, pause=0.001)
+        flusher.submit(log, lambda end: threads.put(threading.get_ident()))
+    assert len({threads.get(timeout=WAIT) for _ in range(8)}) == 1
 
 
 def test_two_logs_are_synced_concurrently(make: Callable[[int], Flusher], gate: threading.Event) -> None:
