@@ -9,7 +9,7 @@ import click
 
 from flyq.cli.common.options import format_option, target_options
 from flyq.cli.common.output import JSON, Column, emit_json, emit_table, note
-from flyq.cli.state.backup_comparison import Comparison, Difference
+from flyq.cli.state.backup_comparison import BackupComparison, Difference
 from flyq.client.backup.catalog import default_backup
 from flyq.client.backup.operations import opened
 from flyq.program.exit_codes import EXIT_CODES, FAILED, OK
@@ -45,7 +45,7 @@ def compare(path: str, backup_id: str | None, form: str, target: Target) -> int:
                     _warn(warning)
             else:
                 manifest = await asyncio.to_thread(directory.read_backup, backup_id)
-            return manifest.backup_id, await Comparison(client, directory, manifest).run()
+            return manifest.backup_id, await BackupComparison(client, directory, manifest).run()
 
     compared, differences = target.run(run)
     rows = [difference._asdict() for difference in differences]

@@ -32,7 +32,7 @@ class Difference(NamedTuple):
     message: str
 
 
-class Comparison:
+class BackupComparison:
     """Compares offsets, not the records themselves. `client` must be connected to the cluster."""
 
     def __init__(self, client: Client, directory: BackupDirectory, manifest: Manifest) -> None:

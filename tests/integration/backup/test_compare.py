@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from flyq.cli.state.backup_comparison import Comparison
+from flyq.cli.state.backup_comparison import BackupComparison
 from flyq.client.backup.creating.partition_copy import PartitionCopy
 from flyq.client.backup.operations import opened
 from tests.support.backup.backups import admin_command, broker, produce
@@ -29,7 +29,7 @@ async def source(tmp_path, path):
 
 async def differences(client, path):
     async with opened(str(path)) as directory:
-        found = await Comparison(client, directory, directory.read_backup(None)).run()
+        found = await BackupComparison(client, directory, directory.read_backup(None)).run()
     return "; ".join(f"{difference.name} {difference.message}" for difference in found)
 
 
