@@ -13,10 +13,14 @@ from flyq.kafka_import.source.cluster import Source
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import DEFAULT_REPLICATION_FACTOR
+from flyq.model.tiered_config import is_tiered
 
 
 async def estimate_additions(source: Source, copies: Sequence[PartitionCopy], brokers: int) -> list[Addition]:
-    """Return what the copies lack, in a cluster with this many brokers. Logs of unknown size are left out."""
+    """Return what the copies lack, in a cluster with this many brokers.
+
+    Tiered topics and logs of unknown size are left out.
+    """
     # A topic that is copied again first frees its space.
     logs = {
         copy: copy.kafka for copy in copies if copy.kafka and copy.behind and copy.topic.action is not Action.RECOPY
@@ -25,10 +29,10 @@ async def estimate_additions(source: Source, copies: Sequence[PartitionCopy], br
     sizes = dict(zip(leaders, await asyncio.gather(*(_log_sizes(source, broker) for broker in leaders)), strict=True))
     additions = []
     for copy, log in logs.items():
-        if size := sizes[log.leader.broker].get(copy.tp):
-            factor = (copy.topic.existing or copy.topic.new).replication_factor or min(
-                DEFAULT_REPLICATION_FACTOR, brokers
-            )
+        topic = copy.topic.existing or copy.topic.new
+        size = sizes[log.leader.broker].get(copy.tp)
+        if size and not is_tiered(topic.configs):
+            factor = topic.replication_factor or min(DEFAULT_REPLICATION_FACTOR, brokers)
             additions.append(Addition(size * copy.behind // (log.end - log.start), factor))
     return additions
 

@@ -1679,6 +1679,7 @@ class Admin:
         store_topics: Mapping[str, str] | None = None,
         history: str | None = None,
         skip_objects: Iterable[str] = (),
+        skip_precheck: bool = False,
     ) -> list[str]:
         """Verify a backup and restore it. Requires a superuser. If it is interrupted, call it again.
 
@@ -1705,14 +1706,19 @@ class Admin:
                 to choose among topics of the same name.
             history: `older` or `newer`, if a recovery has left two histories of a partition in a remote store.
             skip_objects: The names of objects in a remote store to leave out, such as damaged ones.
+            skip_precheck: Do not download a remote store to verify it first. Its objects are still verified as they
+                are restored, and a damaged one then leaves the topics closed. It cannot be combined with `replace`.
 
         Returns:
             Warnings, such as settings that differ from the original cluster's.
 
         Raises:
-            CorruptState: The backup is damaged. Nothing was restored, except the other topics of a standby.
+            CorruptState: The backup is damaged. Nothing was restored, except the other topics of a standby, or
+                the closed topics that `skip_precheck` leaves.
+            StorageFull: The disks have no room to `replace` a topic. Nothing was changed.
             UsageError: `standby` is combined with `replace` or `rename`, the cluster would be its own standby, or
-                `offset_gap` is not from 0 to 2**31 - 1. Or a remote store needs one of the last three arguments.
+                `offset_gap` is not from 0 to 2**31 - 1. Or a remote store needs `store_topics`, `history` or
+                `skip_objects`.
             UnsupportedVersion: The brokers are too old, or the backup is too old for `standby`.
             UnknownTopic: The backup lacks one of `topics`, or a topic in `rename` is not being restored.
             TopicExists: A topic exists in the cluster, and `replace` is not set. Without `topics`, a topic that has
@@ -1736,5 +1742,5 @@ class Admin:
             raise_feature_level=raise_feature_level,
         )
         skipped = [skip_objects] if isinstance(skip_objects, str) else list(skip_objects)
-        store = StoreOptions(dict(store_topics or {}), history, skipped)
+        store = StoreOptions(dict(store_topics or {}), history, skipped, skip_precheck=skip_precheck)
         return await operations.restore(self._connections, os.fspath(location), backup_id, options, store)

@@ -24,8 +24,9 @@ from flyq.model.errors import (
     UnsupportedVersion,
     UsageError,
 )
-from flyq.model.limits import GIB, MAX_BATCH_BYTES, MIB
+from flyq.model.limits import GIB, MAX_BATCH_BYTES, MAX_HOLE_OFFSETS, MIB
 from flyq.records.batch_scan import MAX_OFFSET, scan_run
+from flyq.records.builder import hole_batch
 from flyq.records.header import HEADER_SIZE, claimed_size, parse_header
 
 MANIFEST = "manifest"
@@ -36,6 +37,10 @@ _FIRST_READ_BYTES = 32 * MIB
 """A smaller manifest takes one request to a store. This also limits the manifests that are read concurrently."""
 _MIN_RANGE_NAMES = 7_500
 """The last page of each range of a listing overlaps the next range, so shorter ranges would waste requests."""
+
+
+class FileExpired(CorruptState):
+    """Retention has removed an object of a remote store since it was listed. Later objects of its log remain."""
 
 
 class Chunk(NamedTuple):
@@ -56,6 +61,13 @@ def leading_batches(data: memoryview, offset: int, *, below: int = MAX_OFFSET, c
             break
         position, last_epoch = position + size, epoch
     return Chunk(data[:position], offset, last_epoch)
+
+
+def hole_chunks(base: int, end: int) -> Iterator[Chunk]:
+    """Yield batches without records for the offsets from `base` up to `end` (exclusive)."""
+    for first in range(base, end, MAX_HOLE_OFFSETS):
+        next_offset = min(first + MAX_HOLE_OFFSETS, end)
+        yield Chunk(memoryview(hole_batch(first, next_offset - 1, 0)), next_offset, 0)
 
 
 def manifest_name(backup_id: str) -> str:

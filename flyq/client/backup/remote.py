@@ -8,6 +8,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
+from flyq.client.backup.disk_space import free_bytes
 from flyq.client.backup.transfers import TransferProgress, UploadWindow
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
@@ -27,7 +28,7 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
 from flyq.model.messages import backup as b
-from flyq.model.messages.broker import DescribeBrokerRequest
+from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
 from flyq.model.messages.cluster import BrokerDescription, DescribeClusterRequest
 from flyq.model.messages.core import PartitionResult
 from flyq.model.messages.offset import RemoveMembersRequest
@@ -112,18 +113,29 @@ class Remote:
 
     async def usable_space(self) -> dict[int, int | None]:
         """Return the usable disk space of each broker that takes new replicas, or None where that is unknown."""
+        brokers = await self._describe_brokers()
+        return {broker.broker_id: usable_bytes(details) if details else None for broker, details in brokers}
 
-        async def ask(broker: BrokerDescription) -> tuple[int, int | None]:
+    async def free_space(self) -> dict[int, int | None]:
+        """Like `usable_space`, without a headroom and without fenced brokers. A disk that refuses records has 0."""
+        brokers = await self._describe_brokers()
+        return {
+            broker.broker_id: free_bytes(details) if details else None
+            for broker, details in brokers
+            if not broker.fenced
+        }
+
+    async def _describe_brokers(self) -> list[tuple[BrokerDescription, DescribeBrokerResponse | None]]:
+        async def ask(broker: BrokerDescription) -> tuple[BrokerDescription, DescribeBrokerResponse | None]:
             if broker.fenced:
-                return broker.broker_id, None
-            response = await self._try_broker(broker.broker_id, apis.DESCRIBE_BROKER, DescribeBrokerRequest())
-            return broker.broker_id, usable_bytes(response) if response else None
+                return broker, None
+            return broker, await self._try_broker(broker.broker_id, apis.DESCRIBE_BROKER, DescribeBrokerRequest())
 
         try:
             cluster, _ = await self.call(apis.DESCRIBE_CLUSTER, DescribeClusterRequest())
         except NotAuthorized:  # a deny ACL also applies to a superuser
-            return {}
-        return dict(await asyncio.gather(*(ask(broker) for broker in cluster.brokers if not broker.draining)))
+            return []
+        return await asyncio.gather(*(ask(broker) for broker in cluster.brokers if not broker.draining))
 
     async def remove_members(self, group: bytes, members: list[bytes]) -> None:
         await remove_members(self._cluster, RemoveMembersRequest(group, members))

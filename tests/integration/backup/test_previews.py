@@ -4,6 +4,7 @@ import pytest
 
 from flyq.client.backup import remote
 from tests.support.backup.backups import admin_command, broker, contents, produce
+from tests.support.brokers.evictions import tiered_broker
 from tests.support.kafka.migration import migration
 
 pytestmark = pytest.mark.slow
@@ -49,3 +50,10 @@ async def test_an_import_counts_only_what_it_lacks(tmp_path, monkeypatch):
         for keys, warns in ("abc", True), ("d", False):
             await produce(m.old, keys)
             assert any("may not fit" in warning for warning in (await m.run()).report.warnings) == warns
+
+
+async def test_a_tiered_import_need_not_fit_on_the_disks(tmp_path, monkeypatch):
+    monkeypatch.setattr("tests.support.kafka.migration.kafka_broker", tiered_broker)
+    async with migration(tmp_path, monkeypatch) as m:
+        job = await m.run(configs={"remote.storage.enable": "true"})
+        assert not any("may not fit" in warning for warning in job.report.warnings)

@@ -9,13 +9,15 @@ import sys
 import pytest
 
 import flyq
+from flyq.client.backup import remote
 from flyq.client.backup.remote import Remote
-from flyq.model.errors import TopicExists, UsageError
+from flyq.client.backup.restoring.steps import Reporter
+from flyq.model.errors import CorruptState, StorageFull, TopicExists, UsageError
 from flyq.model.remote_description import decode_description
 from flyq.protocol import apis
 from flyq.replica.tiering import descriptions as remote_descriptions
 from flyq.replica.tiering import removal as remote_removal
-from tests.support.backup.backups import broker, contents, produce
+from tests.support.backup.backups import admin_command, broker, contents, produce
 from tests.support.brokers.evictions import evict, tiered_broker
 from tests.support.commands import ROOT, environment
 from tests.support.waiting import until
@@ -112,6 +114,67 @@ async def test_an_interrupted_restore_continues_only_with_the_same_objects(lost,
         warnings = await new.admin.restore_backup(store, configs=ORDINARY)
         assert "events-0 has a gap: the store lacks offsets 4 to 7" in warnings
         assert await contents(new, "events") == (0, 12, records[:4] + records[8:])
+
+
+async def test_a_drill_finishes_while_the_oldest_objects_expire(lost, tmp_path, monkeypatch):
+    store, records = lost
+    oldest = sorted(store.glob("*/*/*/0*"))[0]
+    monkeypatch.setattr(Reporter, "approve", lambda _, plan: oldest.unlink() or True)
+    async with broker(tmp_path / "new") as new:
+        warnings = await new.admin.restore_backup(store, configs=ORDINARY)
+        assert "events-0 lacks offsets 0 to 3, which expired in the store during the restore" in warnings
+        assert await contents(new, "events") == (0, 12, records[4:])
+
+
+@pytest.mark.parametrize("interface", ["command", "asyncio", "sync"])
+async def test_without_the_precheck_damage_stops_the_restore_midway(lost, tmp_path, interface):
+    store, records = lost
+    shutil.rmtree(store / "markers")
+    middle = sorted(store.glob("*/*/*/0*"))[1]
+    data = bytearray(middle.read_bytes())
+    data[70] ^= 1
+    middle.write_bytes(data)
+
+    def restore_blocking(**options):
+        with flyq.sync.connect(new.address) as client:
+            client.admin.restore_backup(store, **options)
+
+    async def restore(skipped=(), replace=False):
+        """Return the error's message, if any."""
+        if interface == "command":
+            flags = [*(f"--skip-object={name}" for name in skipped), *["--replace"] * replace]
+            arguments = store, "-c", "remote.storage.enable=false", "--skip-precheck", "--yes", *flags
+            return await admin_command(new, "backup", "restore", *arguments, succeeds=bool(skipped))
+        options = {"configs": ORDINARY, "skip_precheck": True, "skip_objects": skipped, "replace": replace}
+        try:
+            if interface == "sync":
+                await asyncio.to_thread(restore_blocking, **options)
+            else:
+                await new.admin.restore_backup(store, **options)
+        except (CorruptState, UsageError) as error:
+            return error.message
+        return ""
+
+    async with broker(tmp_path / "new") as new:
+        assert "cannot be combined with --replace" in await restore(replace=True)
+        assert re.search(f"{middle.name} is damaged.*delete the incomplete topics", await restore())
+        await new.admin.delete_topics(["events"])
+        await restore(skipped=[middle.name])
+        assert await contents(new, "events") == (0, 12, records[:4] + records[8:])
+
+
+async def test_replace_leaves_the_topic_open_if_its_copy_does_not_fit(tmp_path, monkeypatch):
+    async with broker(tmp_path / "data") as client:
+        await client.admin.create_topics(["orders"])
+        await client.admin.create_backup(tmp_path / "backup")
+        await produce(client, "abc")
+        before = await contents(client)
+        with monkeypatch.context() as patch, pytest.raises(StorageFull, match="Nothing was changed"):
+            patch.setattr(remote, "free_bytes", lambda broker: 7000)
+            await client.admin.restore_backup(tmp_path / "backup", replace=True)
+        assert await contents(client) == before
+        await client.admin.restore_backup(tmp_path / "backup", replace=True)
+        assert await contents(client) == (0, 0, [])
 
 
 async def test_descriptions_follow_the_topic_and_go_with_it(tmp_path):

@@ -9,49 +9,59 @@ from typing import NamedTuple
 
 import msgspec
 
-from flyq.client.backup.directory import MANIFEST
+from flyq.client.backup.directory import MANIFEST, FileExpired
 from flyq.client.backup.from_store.chain import HISTORIES, Span, chain, one_history, uncovered
 from flyq.client.backup.from_store.source import SKIP_ADVICE, StoreSource, named_span
-from flyq.client.backup.from_store.topics import StoreCatalog, StoredTopic
+from flyq.client.backup.from_store.topics import LOG_PREFIX, StoreCatalog, StoredTopic
 from flyq.client.backup.manifest import DataFile, Manifest, PartitionBackup
 from flyq.client.backup.storage import Storage, request_each
 from flyq.model.errors import CorruptState, FlyqError, UnknownTopic, UsageError
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.nearest import did_you_mean
+from flyq.model.remote_log import named_object
 
+STORE_OPTIONS = "--store-topic, --history, --skip-object and --skip-precheck"
 _AFTER_ALL_DECISIONS = 2**63 - 1
 _PARTITIONS_AT_ONCE = 8
 _LIMITS = (
     "a remote store lacks the newest records, which were not uploaded, and all groups, users, ACLs and quotas; records "
     "that were deleted may return"
 )
+_NO_MARKERS = "the store has no markers/ directory; if it is a copy, check that the copy is complete"
 
 
 class StoreOptions(NamedTuple):
-    """What only the user can know about a store.
+    """The options that only a restore from a store has.
 
     `topics` maps directories to `NAME` or `NAME:PARTITIONS`. `history` is one of `HISTORIES`. `skipped` names objects.
-    `select` returns which of the store's topic names a requested name stands for.
+    `select` returns which of the store's topic names a requested name stands for. With `skip_precheck`, objects are
+    verified only while they are restored.
     """
 
     topics: Mapping[str, str] = {}
     history: str | None = None
     skipped: Sequence[str] = ()
     select: Callable[[str, Collection[str]], Sequence[str]] = lambda name, names: [name]
+    skip_precheck: bool = False
 
     @property
     def are_given(self) -> bool:
-        return bool(self.topics or self.history or self.skipped)
+        return bool(self.topics or self.history or self.skipped or self.skip_precheck)
 
 
 def is_store(storage: Storage) -> bool:
-    """Whether a location has a store's marker, and no backup."""
+    """Whether a location has a store's marker or one of its objects, and no backup."""
     with contextlib.suppress(FlyqError, OSError):  # do not hide why it cannot be read as a backup
         try:
             storage.size(MANIFEST)
         except FileNotFoundError:
-            return bool(storage.tree("markers"))
+            return bool(storage.tree("markers")) or any(map(_is_object, storage.tree("")))
     return False
+
+
+def _is_object(name: str) -> bool:
+    prefix = name.rpartition("/")[0]
+    return LOG_PREFIX.fullmatch(prefix) is not None and named_object(prefix, name) is not None
 
 
 def store_manifest(
@@ -65,6 +75,8 @@ def store_manifest(
         raise UsageError(f"--history must be {' or '.join(HISTORIES)}")
     catalog = StoreCatalog(source.logs({name.rpartition("/")[2] for name in options.skipped}), options.topics)
     topics, warnings = [], [_LIMITS, *(f"object {name} is left out" for name in options.skipped)]
+    if not source.storage.tree("markers"):
+        warnings.append(_NO_MARKERS)
     for name in _selected(source, catalog, names, options):
         topic, notes = catalog.topic(name)
         topics.append(topic)
@@ -93,7 +105,8 @@ def _selected(source: StoreSource, catalog: StoreCatalog, names: Sequence[str], 
     if unnamed and not names:
         raise UsageError(f"{unnamed}, or name the topics to restore")
     if not catalog.names and not unnamed:
-        raise UsageError(f"{source.path} has no objects of a remote store")
+        hint = f"; {STORE_OPTIONS} are not for backups" if options.are_given else ""
+        raise UsageError(f"{source.path} has no objects of a remote store{hint}")
     for name in names:
         if not (found := set(options.select(name, catalog.names)).intersection(catalog.names)):
             hint = f"; {unnamed}" if unnamed else did_you_mean(name, catalog.names)
@@ -129,7 +142,15 @@ class _PartitionReader:
             self._damage[name] = error.message
 
     def _read_partition(self, key: tuple[str, int]) -> None:
-        label, names = f"{key[0]}-{key[1]}", self._objects[key]
+        """Objects that expire meanwhile count as if they had not been listed. Each attempt has fewer of them."""
+        while True:
+            names = [name for name in self._objects[key] if not self._source.has_expired(name)]
+            with contextlib.suppress(FileExpired):
+                self._choose_objects(key, names)
+                return
+
+    def _choose_objects(self, key: tuple[str, int], names: list[str]) -> None:
+        label = f"{key[0]}-{key[1]}"
         intact = [self._spans[name] for name in names if name in self._spans]
         spans, warnings = one_history(label, intact, self._source.batches, self._history)
         pieces, readable = chain(spans), chain(intact)
@@ -157,6 +178,7 @@ class _PartitionReader:
             backup.transactional |= any(block.has_transactions for block in blocks)
             offset, newest_ms = piece.end, max(newest_ms, *(block.max_timestamp for block in blocks))
         backup.files[0].timestamp = source.first_header(first.name).max_timestamp
-        backup.files[-1].last_epoch = next(source.batches(last.name, last.end - 1, last.end)).leader_epoch
+        backup.files[-1].last_epoch = source.last_epoch(last.name, last.end)
+        source.set_order(backup.files)
         self.timestamps.append(newest_ms)
         return backup

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from flyq.client.backup.directory import CHUNK_BYTES, BackupDirectory, Chunk, leading_batches
+from flyq.client.backup.directory import CHUNK_BYTES, BackupDirectory, Chunk, FileExpired, hole_chunks, leading_batches
 from flyq.client.backup.from_store.chain import Batch, Span
 from flyq.client.backup.from_store.topics import LOG_PREFIX, StoredLog
 from flyq.client.backup.manifest import DataFile
 from flyq.client.backup.storage import Storage, request_each
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptState, UnsupportedVersion
-from flyq.model.limits import MAX_HOLE_OFFSETS
 from flyq.model.remote_description import MAX_DESCRIPTION_BYTES, Description, decode_description, description_names
 from flyq.model.remote_log import named_object
 from flyq.records.builder import clip_hole, hole_batch
@@ -23,6 +23,8 @@ from flyq.records.header import HEADER_SIZE, BatchHeader, iter_headers, parse_he
 from flyq.records.object_format import BlockEntry, DamagedObject, UnknownVersion, check_block, parse_index, read_index
 
 SKIP_ADVICE = "; to restore without an object's records, pass --skip-object with its name"
+_REMOVAL_SECONDS = 1.0
+"""A broker removes several objects concurrently, so an older one can outlast a newer one by a request's duration."""
 
 
 class _Index(NamedTuple):
@@ -41,8 +43,12 @@ class StoreSource(BackupDirectory):
     def __init__(self, storage: Storage) -> None:
         super().__init__(storage)
         self._indexes: dict[str, _Index] = {}
-        self._epochs: dict[str, tuple[int, int]] = {}
-        """The first and the last leader epoch of each file that was read."""
+        self._previous: dict[str, DataFile | None] = {}
+        """The file that precedes each object in its partition."""
+        self._last_epochs: dict[tuple[str, int], int] = {}
+        """The results of `last_epoch` that are known without another download."""
+        self._expired_below: dict[str, int] = {}
+        """For each log in which an object has expired, the offset at which its remaining objects begin."""
 
     def logs(self, skipped: Collection[str]) -> list[StoredLog]:
         """List the store, and read its descriptions. `skipped` has the last parts of the names to leave out."""
@@ -84,7 +90,24 @@ class StoreSource(BackupDirectory):
 
     def first_header(self, name: str) -> BatchHeader:
         """The header is not verified."""
-        return parse_header(self.storage.read(name, HEADER_SIZE))
+        with self._object_errors(name, SKIP_ADVICE):
+            return parse_header(self.storage.read(name, HEADER_SIZE))
+
+    def last_epoch(self, name: str, end: int) -> int:
+        """Return the leader epoch of an object at the offset before `end`."""
+        if (name, end) not in self._last_epochs:
+            self._last_epochs[name, end] = next(self.batches(name, end - 1, end)).leader_epoch
+        return self._last_epochs[name, end]
+
+    def set_order(self, files: Sequence[DataFile]) -> None:
+        """Note the files of one partition, so that reading one of them can compare it with the previous one."""
+        self._previous[files[0].name] = None
+        for before, after in pairwise(files):
+            self._previous[after.name] = before
+
+    def has_expired(self, name: str) -> bool:
+        """Whether an earlier request has shown that retention removed this object."""
+        return named_span(name).end <= self._expired_below.get(_prefix_of(name), 0)
 
     def batches(self, name: str, base: int, end: int) -> Iterator[Batch]:
         """Implements `Read`."""
@@ -99,38 +122,73 @@ class StoreSource(BackupDirectory):
                     )
 
     def problems(self, files: Iterable[DataFile], on_progress: Callable[[int], None]) -> dict[str, str]:
-        """Also report a leader epoch that decreases, which shows two histories where no objects overlap (I3)."""
-        files = list(files)
+        """An object that has expired is no problem, because the restore continues with the later ones."""
         found = super().problems(files, on_progress)
-        for before, after in pairwise(file.name for file in files if file.name not in found):
-            if _partition_of(before) == _partition_of(after) and self._epochs[after][0] < self._epochs[before][1]:
-                found[after] = f"{self.path_of(after)} has an older leader epoch than {before}, and so another history"
-        return found
+        return {name: message for name, message in found.items() if not self.has_expired(name)}
 
     def _verified_chunks(self, file: DataFile, read: Callable[[int, int], Buffer]) -> Iterator[Chunk]:
-        blocks, first_epoch = self.blocks(file.name), None
-        for base in range(file.base_offset, blocks[0].base_offset, MAX_HOLE_OFFSETS):
-            end = min(base + MAX_HOLE_OFFSETS, blocks[0].base_offset)
-            yield Chunk(memoryview(hole_batch(base, end - 1, 0)), end, 0)
+        blocks = self.blocks(file.name)
+        is_first = True
+        yield from hole_chunks(file.base_offset, blocks[0].base_offset)
         with self._object_errors(file.name):
             for group in _grouped(block for block in blocks if block.base_offset < file.next_offset):
                 pieces = [_without_aborted(block, data) for block, data in _checked(group, read)]
                 if group[-1].next_offset > file.base_offset:
                     chunk = _within(memoryview(b"".join(pieces)), group[0].base_offset, file)
-                    first_epoch = parse_header(chunk.data).leader_epoch if first_epoch is None else first_epoch
-                    self._epochs[file.name] = first_epoch, chunk.last_epoch
+                    if is_first:
+                        self._check_history(file.name, parse_header(chunk.data).leader_epoch)
+                    is_first = False
+                    self._last_epochs[file.name, chunk.next_offset] = chunk.last_epoch
                     yield chunk
+
+    def _check_history(self, name: str, first_epoch: int) -> None:
+        """A leader epoch that decreases shows two histories where no objects overlap (I3)."""
+        before = self._previous[name]
+        if before is None or _prefix_of(before.name) != _prefix_of(name):
+            return
+        try:
+            previous_epoch = self.last_epoch(before.name, before.next_offset)
+        except CorruptState:  # that is a problem of the previous object, if its records are needed
+            return
+        if first_epoch < previous_epoch:
+            raise CorruptState(
+                f"{self.path_of(name)} has an older leader epoch than {before.name}, and so another history"
+            )
 
     @contextlib.contextmanager
     def _object_errors(self, name: str, advice: str = "") -> Iterator[None]:
         try:
+            if self.has_expired(name):  # even if it returns, because the scan for transactions has not seen it
+                raise FileNotFoundError(name)
             yield
         except DamagedObject as error:
             raise CorruptState(f"{self.path_of(name)} is damaged: {error}{advice}") from None
         except UnknownVersion:
             raise UnsupportedVersion(f"{self.path_of(name)} has a later format; upgrade FlyQ to read it") from None
         except FileNotFoundError:
-            raise CorruptState(f"{self.path_of(name)} is missing") from None
+            if self.has_expired(name) or self._detect_expiry(name):
+                raise FileExpired(f"{self.path_of(name)} has expired") from None
+            raise CorruptState(
+                f"{self.path_of(name)} is missing, although it was listed; if the store's cluster is still running, "
+                "retention or a deletion may have removed it"
+            ) from None
+
+    def _detect_expiry(self, name: str) -> bool:
+        """List the log of a missing object, and return whether it has later objects only. If so, remember that."""
+        prefix = _prefix_of(name)
+        end = named_span(name).end
+        start = self._listed_start(prefix)
+        if start is not None and start < end:
+            time.sleep(_REMOVAL_SECONDS)
+            start = self._listed_start(prefix)
+        if start is None or start < end:
+            return False
+        self._expired_below[prefix] = max(start, self._expired_below.get(prefix, 0))
+        return True
+
+    def _listed_start(self, prefix: str) -> int | None:
+        rows = (named_object(prefix, name) for name in self.storage.tree(prefix))
+        return min((row.base for row in rows if row), default=None)
 
 
 def named_span(name: str) -> Span:
@@ -140,7 +198,7 @@ def named_span(name: str) -> Span:
     return Span(row.base, row.end, name)
 
 
-def _partition_of(name: str) -> str:
+def _prefix_of(name: str) -> str:
     return name.rpartition("/")[0]
 
 

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from flyq.model.errors import FlyqError, UsageError
+from flyq.model.inputs.times import format_time_ms
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.backup import ExportedTopic
 from flyq.model.names import check_topic_name
 from flyq.model.remote_description import DescribedTopic, Description
 from flyq.model.topic_config import FOREVER, effective_values
+from flyq.model.units import format_size
 
 LOG_PREFIX = re.compile(r"[A-Za-z0-9_-]+/[0-9]+/([0-9]+)-[0-9a-f]+")
 _NAME_AND_COUNT = re.compile(r"([^:]+)(?::([1-9][0-9]{0,5}))?")
@@ -56,6 +58,10 @@ class StoredTopic(NamedTuple):
     logs: list[StoredLog]
     described: DescribedTopic | None
 
+    @property
+    def has_objects(self) -> bool:
+        return any(log.objects for log in self.logs)
+
     def exported(self, topic_id: int) -> ExportedTopic:
         """Inherited settings become the topic's own. A replication factor of 0 is unknown."""
         if (topic := self.described) is None:
@@ -86,12 +92,14 @@ class StoreCatalog:
         taken = {log.prefix for topic in self._supplied.values() for log in topic.logs}
         self._found: dict[str, list[StoredTopic]] = defaultdict(list)
         self._unnamed: list[list[StoredLog]] = []
+        self._log_counts = Counter(log.directory for log in logs)
         for group in _groups(log for log in logs if log.prefix not in taken):
             if described := _newest(group):
                 self._found[described.name].append(StoredTopic(described.name, described.partitions, group, described))
             else:
                 self._unnamed.append(group)
-        self.names = sorted({*self._found, *self._supplied})
+        with_objects = {name for name, topics in self._found.items() if any(topic.has_objects for topic in topics)}
+        self.names = sorted({*with_objects, *self._supplied})
 
     def unnamed(self) -> str:
         """Return a sentence about the topics that lack a name, or an empty string."""
@@ -104,20 +112,36 @@ class StoreCatalog:
     def topic(self, name: str) -> tuple[StoredTopic, list[str]]:
         """Return the topic with one of the `names`, and warnings."""
         found = self._found.get(name, [])
-        # A restore into a cluster with the same store adds an incomplete topic of the same name.
-        complete = [topic for topic in found if topic.described and not topic.described.incomplete]
-        candidates = [self._supplied[name]] if name in self._supplied else complete or found
+        candidates = [self._supplied[name]] if name in self._supplied else _without_copies(found)
+        option = f"--store-topic DIRECTORY={name}"
         if len(candidates) > 1:
-            places = "; ".join(_place(topic, candidates) for topic in candidates)
+            origins = "; ".join(self._origin(topic) for topic in candidates)
             raise UsageError(
-                f"the store has {len(candidates)} topics named {name}: {places}. Choose one with --store-topic "
-                f"DIRECTORY={name}"
+                f"the store has {len(candidates)} topics named {name}: {origins}. Choose one with {option}"
             )
         [chosen] = candidates
         others = [
-            f"another topic named {name} is not restored: {_place(it, found)}" for it in found if it is not chosen
+            f"another topic named {name} is not restored: {self._origin(other)}; {option} chooses it instead"
+            for other in found
+            if other is not chosen
         ]
-        return chosen, chosen.warnings() + others
+        return chosen, [f"topic {name} is read from {self._origin(chosen)}", *chosen.warnings(), *others]
+
+    def _origin(self, topic: StoredTopic) -> str:
+        """Return the directories that select `topic` in `--store-topic`, and the facts by which a user knows it."""
+        directory = topic.logs[0].directory
+        is_shared = self._log_counts[directory] > len(topic.logs)
+        place = _prefixes(topic.logs) if is_shared else directory
+        cluster = directory.partition("/")[0]
+        created = format_time_ms(topic.described.created_ms) if topic.described else "at an unknown time"
+        size = sum(sum(log.objects.values()) for log in topic.logs)
+        return f"{place} (cluster {cluster}, created {created}, {format_size(size)} in the store)"
+
+
+def _without_copies(namesakes: list[StoredTopic]) -> list[StoredTopic]:
+    """A restore into a cluster with the same store adds an incomplete namesake, which must not stop its next run."""
+    complete = [topic for topic in namesakes if topic.described and not topic.described.incomplete]
+    return complete if any(topic.has_objects for topic in complete) else namesakes
 
 
 def _supplied_topics(logs: Sequence[StoredLog], supplied: Mapping[str, str]) -> dict[str, StoredTopic]:
@@ -137,6 +161,8 @@ def _supplied_topics(logs: Sequence[StoredLog], supplied: Mapping[str, str]) -> 
 
 def _supplied_topic(name: str, count: int | None, logs: Collection[StoredLog]) -> StoredTopic:
     groups = _groups(logs)
+    names_with_objects = {_name_of(group) for group in groups if any(log.objects for log in group)}
+    groups = [group for group in groups if _name_of(group) in names_with_objects]
     if not groups:
         raise UsageError(f"the store has no objects in {_prefixes(logs)}")
     group, described = groups[0], _newest(groups[0])
@@ -153,7 +179,7 @@ def _supplied_topic(name: str, count: int | None, logs: Collection[StoredLog]) -
 
 
 def _groups(logs: Iterable[StoredLog]) -> list[list[StoredLog]]:
-    """Return the logs of each topic that has objects. A rebuilt cluster can have the same ids as its predecessor."""
+    """Return the logs of each topic. A rebuilt cluster can have the same ids as its predecessor."""
     directories: dict[str, dict[tuple[str, int] | None, list[StoredLog]]] = defaultdict(lambda: defaultdict(list))
     for log in logs:
         topic = log.description.topic if log.description else None
@@ -165,7 +191,7 @@ def _groups(logs: Iterable[StoredLog]) -> list[list[StoredLog]]:
             groups.append(described[0] + undescribed)
         else:
             groups += [*described, undescribed]
-    return [group for group in groups if any(log.objects for log in group)]
+    return [group for group in groups if group]
 
 
 def _completes(undescribed: list[StoredLog], described: list[StoredLog]) -> bool:
@@ -181,10 +207,9 @@ def _newest(logs: Iterable[StoredLog]) -> DescribedTopic | None:
     return max(descriptions, key=lambda it: (it.topic.partitions, it.index)).topic if descriptions else None
 
 
-def _place(topic: StoredTopic, others: Iterable[StoredTopic]) -> str:
-    directory = topic.logs[0].directory
-    is_shared = any(other is not topic and other.logs[0].directory == directory for other in others)
-    return _prefixes(topic.logs) if is_shared else directory
+def _name_of(logs: Iterable[StoredLog]) -> str | None:
+    described = _newest(logs)
+    return described.name if described else None
 
 
 def _prefixes(logs: Iterable[StoredLog]) -> str:

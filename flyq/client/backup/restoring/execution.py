@@ -15,7 +15,7 @@ from flyq.client.backup.restoring.parked_jobs import restore_parked
 from flyq.client.backup.restoring.partition import PartitionRestore
 from flyq.client.backup.restoring.plan import RestorePlan, TopicPlan, topic_in_the_way
 from flyq.client.backup.restoring.set_aside import SetAside, kept_name
-from flyq.client.backup.restoring.survey import is_unused
+from flyq.client.backup.restoring.survey import check_room_to_replace, is_unused
 from flyq.client.backup.restoring.waiting_members import renew_memberships
 from flyq.client.backup.standby import StandbyCopy
 from flyq.model.errors import (
@@ -50,7 +50,7 @@ _SMALL_FILES = 4
 
 
 class RestoreRun:
-    """One run of a restore. The caller must verify the backup's files first. All methods raise `FlyqError`."""
+    """One run of a restore. The caller must verify a backup's files first. All methods raise `FlyqError`."""
 
     def __init__(self, remote: Remote, directory: BackupDirectory, plan: RestorePlan) -> None:
         self._remote = remote
@@ -60,16 +60,18 @@ class RestoreRun:
         """Maps each topic ID in the backup to the ID of the restored topic."""
         self._kept: dict[str, str] = {}
         self._reusing_epochs: list[str] = []
+        self._partition_warnings: list[str] = []
         self.failures: dict[str, str] = {}
         """The error of each topic that a standby run leaves behind because of a damaged or missing file."""
 
     @property
     def warnings(self) -> list[str]:
-        """Where this run has kept the records of replaced topics, and which topics use leader epochs again."""
-        kept = [f"the records that topic {name} had before are in {new}" for name, new in sorted(self._kept.items())]
+        """Where the records of replaced topics are, which offsets expired, and which topics reuse leader epochs."""
+        found = [f"the records that topic {name} had before are in {new}" for name, new in sorted(self._kept.items())]
+        found += sorted(self._partition_warnings)
         if self._reusing_epochs and (warning := reuse_warning(self._reusing_epochs)) not in self._plan.warnings:
-            return [*kept, warning]
-        return kept
+            found.append(warning)
+        return found
 
     async def validate(self) -> None:
         """Check that the cluster would accept the topics, without changing it."""
@@ -90,6 +92,8 @@ class RestoreRun:
             await self._restore_topic(topic, validate_only=True)
 
         await for_each(self._plan.pending, check, small=not self._plan.replaced)
+        if cluster is not None and self._plan.replace:
+            await check_room_to_replace(self._remote, self._plan, cluster)
 
     async def run(self, on_progress: Callable[[int], None]) -> None:
         """Restore everything. `on_progress` receives the size of each restored chunk."""
@@ -226,6 +230,8 @@ class RestoreRun:
             if not self._plan.standby:
                 raise
             self.failures.setdefault(topic.new.name, error.message)
+        finally:
+            self._partition_warnings += job.warnings
 
     async def _restore_group(self, group: b.ExportedGroup) -> None:
         call = self._remote.call

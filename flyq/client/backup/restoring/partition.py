@@ -6,12 +6,11 @@ import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
 
-from flyq.client.backup.directory import BackupDirectory, Chunk, leading_batches
+from flyq.client.backup.directory import BackupDirectory, Chunk, FileExpired, hole_chunks, leading_batches
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restoring.cut import PartitionCut
 from flyq.client.backup.restoring.plan import RestorePlan, TopicPlan
 from flyq.model.errors import CorruptState
-from flyq.model.limits import MAX_HOLE_OFFSETS
 from flyq.model.messages.backup import RestoreRecordsRequest
 from flyq.protocol import apis
 from flyq.records.builder import hole_batch
@@ -36,6 +35,22 @@ class PartitionRestore:
         self._remote, self._directory, self._workers = remote, directory, workers
         self._plan, self._topic, self._number = plan, topic, number
         self._partition = topic.partitions[number]
+        self._expired: set[tuple[int, int]] = set()
+        """The first and the next offset of each range that a remote store has lost to retention during this run."""
+
+    @property
+    def warnings(self) -> list[str]:
+        """Name the offsets that this run has left unused, because their objects expired."""
+        ranges: list[tuple[int, int]] = []
+        for base, end in sorted(self._expired):
+            if ranges and base <= ranges[-1][1]:
+                base = ranges.pop()[0]
+            ranges.append((base, end))
+        return [
+            f"{self._topic.new.name}-{self._number} lacks offsets {base} to {end - 1}, which expired in the store "
+            "during the restore"
+            for base, end in ranges
+        ]
 
     async def run(self, topic_id: int, on_progress: Callable[[int], None]) -> None:
         """Append what the log lacks. A standby run stops before undecided transactions. Raises `FlyqError`."""
@@ -96,15 +111,33 @@ class PartitionRestore:
         return cut, first_kept
 
     def _chunks(self, offset: int) -> Iterator[Chunk]:
-        """Yield the batches from `offset` on. Empty "hole" batches fill the offsets before the first file."""
+        """Yield the batches from `offset` on. Holes fill the offsets before the first file, and of expired files."""
         partition = self._partition
         first = partition.files[0].base_offset if partition.files else partition.start_offset
-        for base in range(offset, first, MAX_HOLE_OFFSETS):
-            end = min(base + MAX_HOLE_OFFSETS, first)
-            yield Chunk(memoryview(hole_batch(base, end - 1, 0)), end, 0)
-        for chunk in self._directory.read_files(partition.files_after(offset)):
-            if chunk.next_offset > offset:
-                yield chunk._replace(data=chunk.data[len(_below(chunk, offset).data) :])
+        yield from hole_chunks(offset, first)
+        offset = max(offset, first)
+        while True:
+            try:
+                for chunk in self._directory.read_files(partition.files_after(offset)):
+                    if chunk.next_offset > offset:
+                        yield chunk._replace(data=chunk.data[len(_below(chunk, offset).data) :])
+                        offset = chunk.next_offset
+                return
+            except FileExpired:
+                end = partition.files_after(offset)[0].next_offset
+                self._expired.add((offset, end))
+            except CorruptState as error:
+                if self._plan.from_store:
+                    raise CorruptState(error.message + _restart_advice(self._plan)) from None
+                raise
+            yield from hole_chunks(offset, end)
+            offset = end
+
+
+def _restart_advice(plan: RestorePlan) -> str:
+    """A run with other objects cannot continue the topics (U17). With `--replace`, it replaces them."""
+    first = "" if plan.replace else "delete the incomplete topics and "
+    return f". To restore the other records, {first}restore again, with --skip-object NAME if the object still exists"
 
 
 def _below(chunk: Chunk, offset: int) -> Chunk:

@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, Asyn
 from typing import NamedTuple
 
 from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.from_store.manifest import StoreOptions, is_store, store_manifest
+from flyq.client.backup.from_store.manifest import STORE_OPTIONS, StoreOptions, is_store, store_manifest
 from flyq.client.backup.from_store.source import SKIP_ADVICE, StoreSource
 from flyq.client.backup.manifest import DataFile, Manifest
 from flyq.client.backup.remote import ClientLike, Remote
@@ -82,10 +82,23 @@ def announcement(plan: RestorePlan) -> list[str]:
 
 
 class RestoreSteps:
-    """One restore. `choose` and the constructor read the location, with blocking I/O. Both raise `FlyqError`."""
+    """One restore. `choose` and the constructor read the location, with blocking I/O. Both raise `FlyqError`.
 
-    def __init__(self, directory: BackupDirectory, choose: Callable[[], Choice], reporter: Reporter) -> None:
-        self._directory, self._choose, self._reporter = directory, choose, reporter
+    `skip_precheck` is only for a remote store, whose blocks are each verified before they are sent to a broker.
+    """
+
+    def __init__(
+        self,
+        directory: BackupDirectory,
+        choose: Callable[[], Choice],
+        reporter: Reporter,
+        *,
+        skip_precheck: bool = False,
+    ) -> None:
+        self._directory = directory
+        self._choose = choose
+        self._reporter = reporter
+        self._skip_precheck = skip_precheck
         self._choice = choose()
         self._new_plans = 0
 
@@ -98,7 +111,8 @@ class RestoreSteps:
                 remote = Remote(await stack.enter_async_context(connect()))
                 cluster = await remote.metadata()
             except FlyqError as error:
-                if not self._choice.options.standby:  # damage takes precedence, because a retry cannot help
+                # Damage takes precedence, because a retry cannot help.
+                if not self._choice.options.standby and not self._skip_precheck:
                     self._reporter.warn(f"only verifying the backup: {error.message}")
                     if problems := await self._problems(self._choice.files()):
                         raise self._reporter.damaged(list(problems.values()), await self._advice(problems)) from None
@@ -130,6 +144,8 @@ class RestoreSteps:
         self, remote: Remote, cluster: ClusterMetadata
     ) -> tuple[RestorePlan | None, dict[str, str]]:
         manifest, options, _ = self._choice
+        if self._skip_precheck:
+            return await plan_restore(remote, manifest, options, SystemClock().wall_ms()), {}
         verified: set[str] = set()
         if not options.standby and not any(is_started(topic, manifest) for topic in cluster.topics):
             # Every file is needed. Reading them can take hours, after which a plan would be outdated.
@@ -200,13 +216,18 @@ def open_restore(
         manifest, warnings = store_manifest(source, names, store, SystemClock().wall_ms())
         return Choice(manifest, options._replace(topics=list(manifest.partitions)), warnings)
 
-    return RestoreSteps(source, choose_objects, reporter)
+    return RestoreSteps(source, choose_objects, reporter, skip_precheck=store.skip_precheck)
 
 
 def store_request(
     names: Sequence[str], options: RestoreOptions, store: StoreOptions, *, names_backup: bool
 ) -> StoreRequest | None:
-    """Return None if the user has chosen a backup. Raises `UsageError` if there are also options for a store."""
+    """Return None if the user has chosen a backup. Raises `UsageError` if the options contradict each other."""
     if names_backup and store.are_given:
-        raise UsageError("--store-topic, --history and --skip-object are for a remote store, which has no backups")
+        raise UsageError(f"{STORE_OPTIONS} are for a remote store, which has no backups")
+    if store.skip_precheck and options.replace:
+        raise UsageError(
+            "--skip-precheck cannot be combined with --replace, because a damaged object would leave the topic closed; "
+            "use --rename"
+        )
     return None if names_backup else StoreRequest(names, options, store)

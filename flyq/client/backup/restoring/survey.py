@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.client.backup.disk_space import Addition, space_warnings
+from flyq.client.backup.disk_space import Addition, check_room, space_warnings
 from flyq.client.backup.manifest import Manifest
 from flyq.client.backup.remote import Remote, for_each
 from flyq.client.backup.restoring.opening import restart_advice, reuses_epochs
@@ -14,8 +14,8 @@ from flyq.model.errors import FlyqError, UnsupportedVersion, UsageError
 from flyq.model.feature_levels import REVOCATION_LEVEL, SKIP_EPOCHS_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
 from flyq.model.messages import backup as b
 from flyq.model.restored_epochs import PRODUCER_IDS_WARNING, reuse_warning
-from flyq.model.tiered_config import check_overrides
-from flyq.model.topic_config import FROZEN
+from flyq.model.tiered_config import check_overrides, is_tiered
+from flyq.model.topic_config import FROZEN, parse_topic_config
 from flyq.protocol import apis
 
 _AFTER_ALL_OFFSETS = 2**63 - 1
@@ -91,12 +91,48 @@ def _reuses_epochs(remote: Remote, cluster: b.ClusterMetadata, plan: RestorePlan
 def _additions(plan: RestorePlan, logs: dict[str, list[LogBounds]]) -> list[Addition]:
     additions = []
     for topic in plan.pending:
+        if is_tiered(topic.new.configs):
+            continue
         # A standby topic that is copied again first frees about the space of the records that it has.
         ends = dict(enumerate(log.end for log in (logs[topic.new.name] if topic.discards else topic.logs)))
         for number, partition in enumerate(topic.partitions):
             if size := partition.size_after(ends.get(number, 0)):
                 additions.append(Addition(size, topic.new.replication_factor))
     return additions
+
+
+async def check_room_to_replace(remote: Remote, plan: RestorePlan, cluster: b.ClusterMetadata) -> None:
+    """Raise `StorageFull` before a topic is closed, because only a finished restore opens it again (M14)."""
+    open_topics = {topic.name: topic for topic in plan.replaced if not topic.incomplete}
+    replacing = [topic for topic in plan.pending if topic.new.name in open_topics]
+    if not replacing:
+        return
+    copies: list[Addition] = []
+    restored: list[Addition] = []
+
+    async def measure(item: tuple[b.ExportedTopic, int]) -> None:
+        topic, number = item
+        request = b.ExportRecordsRequest(topic.topic_id, number, max_bytes=1, cut=remote.index)
+        log, _ = await remote.call_leader(topic.name, apis.EXPORT_RECORDS, request)
+        if log.log_start_offset < log.log_end_offset:
+            copies.append(Addition(log.log_size, topic.replication_factor))
+
+    # Eviction frees an unknown amount of space, so with tiered topics only a full disk is certain to be too small.
+    if not any(is_tiered(topic.configs) for topic in cluster.topics):
+        partitions = ((topic, number) for topic in open_topics.values() for number in range(topic.partitions))
+        await for_each(partitions, measure)
+        for topic in replacing:
+            if not is_tiered(topic.new.configs):
+                restored += (Addition(partition.size, topic.new.replication_factor) for partition in topic.partitions)
+    free = await remote.free_space()
+    # The steps are checked separately, because removing an original frees the space that its copy has taken.
+    check_room(copies, max(_min_insync(topic, cluster) for topic in open_topics.values()), free)
+    check_room(restored, max(topic.min_insync_replicas for topic in replacing), free)
+
+
+def _min_insync(topic: b.ExportedTopic, cluster: b.ClusterMetadata) -> int:
+    config = parse_topic_config(cluster.configs | topic.configs)
+    return min(config.min_insync_replicas, topic.replication_factor)
 
 
 def is_started(topic: b.ExportedTopic, manifest: Manifest) -> bool:

@@ -12,56 +12,10 @@ from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.storage import LocalStorage
 from flyq.model.errors import CorruptState, UnknownTopic, UsageError
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
-from flyq.model.remote_description import DescribedTopic, Description, encode_description
 from flyq.records.builder import hole_batch
-from flyq.records.header import iter_headers
 from flyq.records.object_format import DamagedObject, read_index
+from tests.support.backup.remote_store import LOG, Store, offsets, run
 from tests.support.storage.remote_objects import encoded, stored_batch
-
-LOG = "c/1/0-aa"
-
-
-class Store:
-    def __init__(self, root):
-        self.root, self.count = root, 0
-
-    def write(self, name, data):
-        (path := self.root / name).parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(data)
-        return path
-
-    def describe(self, prefix=LOG, name="t", partitions=1, created_ms=1, index=1, slot="a", **more):
-        topic = DescribedTopic(name, created_ms, partitions, 1, 1, **{"configs": {}, "defaults": {}} | more)
-        return self.write(f"{prefix}/topic-{slot}", encode_description(Description(0, index, topic)))
-
-    def add(self, base, end, prefix=LOG, batches=None, **options):
-        data = encoded(batches or run(base, end, **options), 250).data
-        self.count += 1
-        return self.write(f"{prefix}/{base:020d}-{end:020d}-{self.count:016x}", data)
-
-    def plan(self, *names, **options):
-        self.source = StoreSource(LocalStorage(str(self.root)))
-        manifest, self.warnings = store_manifest(self.source, names, StoreOptions(**options), 10**12)
-        return manifest
-
-    def records(self, **options):
-        """Return the offset and leader epoch of each batch that has records. The batches must be contiguous."""
-        [partition] = self.plan(**options).partitions["t"]
-        assert not self.source.problems(partition.files, lambda _: None)
-        headers = [it for chunk in self.source.read_files(partition.files) for _, it in iter_headers(chunk.data)]
-        assert [it.next_offset for it in headers] == [*(it.base_offset for it in headers[1:]), partition.end_offset]
-        return [(it.base_offset, it.leader_epoch) for it in headers if it.record_count]
-
-    def warned(self, text):
-        return any(text in warning for warning in self.warnings)
-
-
-def run(base, end, **options):
-    return [stored_batch(offset, **options) for offset in range(base, end)]
-
-
-def offsets(base, end, epoch=0):
-    return [(offset, epoch) for offset in range(base, end)]
 
 
 @pytest.fixture
@@ -256,4 +210,142 @@ def test_a_bucket_gives_the_same_restore_as_a_directory(store):
     source = StoreSource(ObjectStorage("s3://bucket", bucket))
     manifest, _ = store_manifest(source, (), StoreOptions(), 10**12)
     assert is_store(source.storage) and manifest == store.plan()
+    assert source.storage.tree("markers") == {"markers/1": 1}
     assert not source.problems(manifest.files(), lambda _: None)
+
+
+def test_a_transaction_in_an_earlier_object_makes_the_partition_transactional(store):
+    """Otherwise the restore would copy the open transaction, instead of leaving it out."""
+    store.add(0, 1, batches=[stored_batch(0, producer=2)])
+    store.add(1, 2)
+    assert store.plan().partitions["t"][0].transactional
+
+
+@pytest.mark.parametrize(("other", "place"), [("prod/1/0-bb", "prod/1"), ("c/1/0-bb", "c/1/0-bb")])
+@pytest.mark.parametrize("incomplete", [False, True])
+def test_a_namesake_without_objects_may_be_the_topic_that_is_meant(store, other, place, incomplete):
+    store.describe(incomplete=incomplete)
+    size = store.add(0, 2).stat().st_size
+    store.describe(other, created_ms=86_400_000)
+    for names in (), ("t",):
+        with pytest.raises(UsageError, match=r"2 topics named t: .*--store-topic DIRECTORY=t$") as caught:
+            store.plan(*names)
+    own = f"(cluster c, created 1970-01-01T00:00:00.001Z, {size} B in the store)"
+    empty = f"{place} (cluster {other.partition('/')[0]}, created 1970-01-02T00:00:00.000Z, 0 B in the store)"
+    assert own in caught.value.message and empty in caught.value.message
+    assert store.records(topics={LOG: "t"}) == offsets(0, 2)
+    assert store.warned(own) and store.warned(f"not restored: {empty}; --store-topic DIRECTORY=t chooses")
+    with pytest.raises(UsageError, match=f"no objects in {other}"):
+        store.plan(topics={other: "t"})
+
+
+def test_a_directory_that_two_namesakes_share_chooses_neither(store):
+    store.add(0, 2)
+    store.describe("c/1/0-bb", name="other", created_ms=2)
+    assert store.records(topics={"c/1": "t"}) == offsets(0, 2)
+    store.describe("c/1/0-bb", created_ms=2)
+    with pytest.raises(UsageError, match="may belong to different topics"):
+        store.plan(topics={"c/1": "t"})
+
+
+def test_a_topic_without_objects_is_not_restored(store):
+    with pytest.raises(UsageError, match=r"no objects of a remote store$"):
+        store.plan()
+    with pytest.raises(UsageError, match="are not for backups"):
+        store.plan(history="older")
+    store.add(0, 2)
+    store.describe("c/2/0-bb", name="empty")
+    assert [*store.plan().partitions] == ["t"]
+    with pytest.raises(UnknownTopic, match="no records of a topic 'empty'"):
+        store.plan("empty")
+
+
+def test_an_intact_store_warns_only_of_its_limits_and_names_the_topic(store):
+    store.write("markers/1", b"1")
+    store.add(0, 2)
+    store.plan()
+    limits, origin = store.warnings
+    assert "newest records" in limits and origin.startswith("topic t is read from c/1 (cluster c, created 1970-")
+
+
+def test_a_store_without_markers_is_recognized_by_its_objects(store):
+    storage = LocalStorage(str(store.root))
+    store.add(0, 2, "photos/2024")
+    assert not is_store(storage)
+    store.add(0, 2)
+    assert is_store(storage)
+    assert store.records() == offsets(0, 2) and store.warned("no markers/ directory")
+
+
+def test_an_unknown_history_is_refused(store):
+    store.add(0, 1)
+    with pytest.raises(UsageError, match="must be older or newer"):
+        store.plan(history="latest")
+
+
+def test_the_manifest_has_the_times_and_the_epoch_of_the_records(store):
+    store.add(3, 6, batches=[stored_batch(3), *run(4, 6, epoch=2)])
+    store.add(6, 20, batches=run(6, 19, epoch=2) + run(19, 20, epoch=5))
+    manifest = store.plan()
+    first, last = manifest.files()
+    assert (manifest.created_ms, first.timestamp, last.last_epoch) == (19, 3, 5)
+    assert store_manifest(store.source, (), StoreOptions(), 7)[0].created_ms == 7
+
+
+def test_the_warnings_name_what_may_be_incomplete(store):
+    store.add(0, 1, producer=2)
+    store.describe(incomplete=True)
+    store.plan()
+    assert store.warned("a transaction is left out") and store.warned("was still being restored or imported")
+
+
+def test_an_unknown_name_gets_the_hint_that_applies(store):
+    store.add(0, 1, "c/2/0-bb")
+    with pytest.raises(UnknownTopic, match="no description of c/2"):
+        store.plan("orders")
+    store.describe("c/2/0-bb", name="orders")
+    with pytest.raises(UnknownTopic, match=r"'order'.*orders"):
+        store.plan("order")
+
+
+def test_a_partition_may_have_only_a_partial_upload(store):
+    store.add(0, 4).write_bytes(b"partial")
+    assert not store.plan().partitions["t"][0].files and store.warned("lacks offsets 0 to 3")
+
+
+def test_only_unusual_inherited_settings_become_the_topics_own(store):
+    store.add(0, 1)
+    store.describe(defaults={"retention.ms": "5"})
+    assert store.plan().metadata.topics[0].configs == {"retention.ms": "5"}
+
+
+@pytest.mark.parametrize(
+    ("supplied", "message"),
+    [
+        ({"c/1": "t", "c/9": "t"}, "no objects in c/9"),
+        ({"c/1": "t:2", LOG: "t:3"}, "different partition counts"),
+        ({"c/1": "t:1"}, "had at least 2 partition"),
+    ],
+)
+def test_supplied_topics_must_agree_with_the_store(store, supplied, message):
+    store.add(0, 1)
+    store.describe(partitions=2)
+    with pytest.raises(UsageError, match=message):
+        store.plan(topics=supplied)
+
+
+def test_a_chosen_topic_keeps_its_partitions_and_all_their_logs(store):
+    store.add(0, 2)
+    store.add(2, 4, "c/1/0-bb")
+    for log in LOG, "c/1/0-bb":
+        store.describe(log, partitions=3)
+    assert [it.end_offset for it in store.plan(topics={"c/1": "t"}).partitions["t"]] == [4, 0, 0]
+
+
+@pytest.mark.parametrize("log", ["c/1/0-bb", "c/1/1-bb"])
+def test_a_log_without_a_description_joins_only_a_topic_that_lacks_its_partition(store, log):
+    store.add(0, 2)
+    store.add(2, 4, log)
+    with pytest.raises(UsageError, match="no description of c/1"):
+        store.plan()
+    assert [it.end_offset for it in store.plan("t").partitions["t"]] == [2]
