@@ -7,11 +7,11 @@ same on every broker.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from enum import Enum
 from itertools import pairwise
 
-from msgspec.structs import replace
+import msgspec
 
 from flyq.groups.offset_records import encode_written
 from flyq.metadata.image.group_image import OffsetsPartition
@@ -37,7 +37,20 @@ class Step(Enum):
     REBUILD = "rebuild"
 
 
-def next_step(record: GroupsChanged, log_end: int) -> Step:
+class PendingBatch(msgspec.Struct):
+    """The records of consecutive changes of one partition.
+
+    `size` is an upper bound for their bytes. `joined_at` has the base offset of each change after the first.
+    """
+
+    base_offset: int
+    leader_epoch: int
+    written: list[WrittenOffset]
+    size: int
+    joined_at: list[int] = []
+
+
+def next_step(record: GroupsChanged | PendingBatch, log_end: int) -> Step:
     """Decide how to apply a command's batch to a log that ends at `log_end` (O5).
 
     `record.written` holds the batch's records. The log must be rebuilt if it ends before the batch begins, or inside
@@ -50,29 +63,61 @@ def next_step(record: GroupsChanged, log_end: int) -> Step:
     return Step.REBUILD
 
 
-def merged(records: Iterable[GroupsChanged]) -> Iterator[GroupsChanged]:
-    """Join consecutive changes of one partition, so that they take one batch. Only their `written` is merged."""
-    first: GroupsChanged | None = None
-    written: list[WrittenOffset] = []
-    size = 0
-    for record in records:
-        added = sum([len(w.group) + _RECORD_BYTES + (len(w.entry.metadata) if w.entry else 0) for w in record.written])
-        if first is not None and (
-            record.base_offset != first.base_offset + len(written)
-            or record.leader_epoch != first.leader_epoch
-            or len(written) + len(record.written) > MAX_RECORDS_PER_BATCH
-            or size + added > MAX_BYTES_PER_BATCH
+def without_logged(batch: PendingBatch, log_end: int) -> PendingBatch:
+    """Return the part of a batch that a log lacks, if the log ends between two of its changes, or else the batch.
+
+    After a restart or a rebuild, the log can already hold the first of the changes that were joined.
+    """
+    if log_end not in batch.joined_at:
+        return batch
+    missing = batch.written[log_end - batch.base_offset :]
+    return PendingBatch(log_end, batch.leader_epoch, missing, batch.size)
+
+
+class PendingChanges:
+    """The changes that wait to be written, as batches for each partition.
+
+    Consecutive changes are joined at once. Keeping the changes themselves would also keep their group states, which
+    the garbage collector would scan, and which would be freed only once they had left the CPU's cache.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        """How many changes were added since the last `take`."""
+        self._batches: dict[int, list[PendingBatch]] = {}
+
+    def add(self, change: GroupsChanged) -> None:
+        """Join a change to its partition's last batch, or begin a new batch with it."""
+        self.count += 1
+        size = 0
+        for written in change.written:
+            size += _RECORD_BYTES + len(written.group)
+            if written.entry is not None:
+                size += len(written.entry.metadata)
+        batches = self._batches.setdefault(change.partition, [])
+        last = batches[-1] if batches else None
+        if (
+            last is not None
+            and change.base_offset == last.base_offset + len(last.written)
+            and change.leader_epoch == last.leader_epoch
+            and len(last.written) + len(change.written) <= MAX_RECORDS_PER_BATCH
+            and last.size + size <= MAX_BYTES_PER_BATCH
         ):
-            yield replace(first, written=tuple(written))
-            first, written, size = None, [], 0
-        first = first or record
-        written += record.written
-        size += added
-    if first is not None:
-        yield replace(first, written=tuple(written))
+            last.written += change.written
+            last.size += size
+            last.joined_at.append(change.base_offset)
+        else:
+            batches.append(PendingBatch(change.base_offset, change.leader_epoch, list(change.written), size))
+
+    def take(self) -> dict[int, list[PendingBatch]]:
+        """Remove and return the batches, by partition number."""
+        batches = self._batches
+        self._batches = {}
+        self.count = 0
+        return batches
 
 
-def batch_of(record: GroupsChanged) -> bytearray:
+def batch_of(record: GroupsChanged | PendingBatch) -> bytearray:
     """Encode the batch of a change, with its base offset and leader epoch."""
     return encode_batch(
         [written.time_ms for written in record.written],

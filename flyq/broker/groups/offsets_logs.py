@@ -8,13 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict, deque
 from collections.abc import Mapping
 from functools import partial
 
 from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.broker.groups.offsets_partition import OffsetsPartition
-from flyq.groups.offsets_log import Step, batch_of, merged, next_step, rebuilt_batches
+from flyq.groups.offsets_log import (
+    PendingBatch,
+    PendingChanges,
+    Step,
+    batch_of,
+    next_step,
+    rebuilt_batches,
+    without_logged,
+)
 from flyq.host.concurrency.tasks import start_loop
 from flyq.host.fair_turns import rest
 from flyq.metadata.image.delta import GroupsDelta
@@ -36,15 +43,14 @@ _log = logging.getLogger("flyq.broker")
 
 CONFIG = TopicConfig(flush_policy="os", segment_bytes=16 * MIB, retention_ms=-1)
 REBUILD_MIN_BYTES = 8 * MIB
-"""A log is rebuilt once it exceeds both this size and three times its size after the last rebuild."""
+REBUILD_GROWTH = 3
+"""A log is rebuilt once it exceeds both that size and this multiple of its size after the last rebuild."""
 RETRY_SECONDS = 1.0
 PAUSE_PER_CHANGE_SECONDS = 0.001
 MAX_PAUSE_SECONDS = 0.2
 """After a write, the writer pauses in proportion to the number of changes. Frequent commits thus share a write."""
 PAUSE_PER_CHECKPOINT_SECONDS = 0.02
 """A single share consumer stores hundreds of checkpoints a second, and waits for each."""
-MERGE_FROM_CHANGES = 6
-"""From this many changes of one partition in a write, they share batches. With fewer, each change has its own batch."""
 MAX_QUEUED = 10_000
 """The limit on changes queued while the disk is full or hung. Beyond it, all are dropped and their logs rebuilt."""
 
@@ -61,7 +67,9 @@ class OffsetsLogs:
         self._kafka_reader = KafkaOffsetsReader(context)
         self._groups: GroupsImage | None = None
         self._recovered_logs: Mapping[PartitionId, Log] = {}
-        self._queue: deque[GroupsChanged] = deque()
+        self._queue = PendingChanges()
+        self._pause_seconds = 0.0
+        """How long to pause once the queued changes are written."""
         self._stale: set[int] = set()
         """The numbers of the partitions whose logs must be rebuilt."""
         self._size_after_rebuild: dict[int, int] = {}
@@ -79,7 +87,7 @@ class OffsetsLogs:
             except (StorageFull, PartitionOffline) as error:
                 # The broker still starts, so that it can serve other topics. `_write_loop` tries again later.
                 _log.warning("the offsets logs cannot be created yet: %s", error.message)
-            if self._stale or self._queue or not self.partitions:
+            if self._stale or self._queue.count or not self.partitions:
                 self._changed.set()
         self._task = start_loop("flyq-offsets", self._write_loop)
 
@@ -93,11 +101,14 @@ class OffsetsLogs:
             self._update_leader_epoch(after.groups.topic_id, number)
         if delta.restored:
             self._stale.update(partition.number for partition in after.groups.partitions)
-            self._queue.clear()
-        self._queue.extend(delta.appended)
-        if len(self._queue) > MAX_QUEUED:
-            self._stale.update(record.partition for record in self._queue)
-            self._queue.clear()
+            self._queue.take()
+        for change in delta.appended:
+            self._queue.add(change)
+            if self._pause_seconds < MAX_PAUSE_SECONDS:
+                self._pause_seconds += _pause_after(change)
+        if self._queue.count > MAX_QUEUED:
+            dropped = self._queue.take()
+            self._stale.update(dropped)
         if delta.restored or delta.appended or not self.partitions:
             self._changed.set()
 
@@ -205,15 +216,13 @@ class OffsetsLogs:
             raise StorageFull(disk_full_reason)
         if not self.partitions:
             await self._open(groups)
-        while self._stale or self._queue:
+        while self._stale or self._queue.count:
             if self._stale:
                 await self._rebuild(groups.topic_id, min(self._stale))
                 continue
-            pause = min(sum(map(_pause_after, self._queue)), MAX_PAUSE_SECONDS)
-            changes: dict[int, list[GroupsChanged]] = defaultdict(list)
-            for record in self._queue:
-                changes[record.partition].append(record)
-            self._queue.clear()
+            changes = self._queue.take()
+            pause = min(self._pause_seconds, MAX_PAUSE_SECONDS)
+            self._pause_seconds = 0.0
             try:
                 self._stale |= await self._context.run(self._append, groups.topic_id, changes)
             except Exception:
@@ -224,23 +233,25 @@ class OffsetsLogs:
             if not self._stale:
                 await asyncio.sleep(pause)
 
-    def _append(self, topic_id: int, changes: Mapping[int, list[GroupsChanged]]) -> set[int]:
+    def _append(self, topic_id: int, changes: Mapping[int, list[PendingBatch]]) -> set[int]:
         """Append each partition's changes, in a worker. Return the partitions that must be rebuilt."""
         stale: set[int] = set()
-        for number, records in changes.items():
+        for number, batches in changes.items():
             log = self.partitions[PartitionId(topic_id, number)].log
-            end, size_limit = log.log_end_offset, max(REBUILD_MIN_BYTES, 3 * self._size_after_rebuild.get(number, 0))
-            missing = [record for record in records if next_step(record, end) is not Step.SKIP]
-            for record in merged(missing) if len(missing) >= MERGE_FROM_CHANGES else missing:
-                fits = log.size_bytes <= size_limit and next_step(record, log.log_end_offset) is Step.APPEND
-                if not fits or not self._try_append(log, record):
+            size_limit = max(REBUILD_MIN_BYTES, REBUILD_GROWTH * self._size_after_rebuild.get(number, 0))
+            for joined in batches:
+                batch = without_logged(joined, log.log_end_offset)
+                step = next_step(batch, log.log_end_offset)
+                if step is Step.SKIP:
+                    continue
+                if step is Step.REBUILD or log.size_bytes > size_limit or not self._try_append(log, batch):
                     stale.add(number)
                     break
         return stale
 
-    def _try_append(self, log: Log, record: GroupsChanged) -> bool:
+    def _try_append(self, log: Log, batch: PendingBatch) -> bool:
         try:
-            _append_batch(log, batch_of(record), self._context.clock.wall_ms())
+            _append_batch(log, batch_of(batch), self._context.clock.wall_ms())
         except CorruptLog:
             return False
         return True
@@ -273,7 +284,7 @@ class OffsetsLogs:
 
     def _pause_rebuild(self) -> None:
         """Leave the GIL to the event loop, unless much other work or a stop waits for this rebuild."""
-        if self._task is not None and not self._stale and len(self._queue) < MAX_QUEUED // 10:
+        if self._task is not None and not self._stale and self._queue.count < MAX_QUEUED // 10:
             rest()
 
     async def stop(self) -> None:

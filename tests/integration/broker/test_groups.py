@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +33,7 @@ from tests.support.groups.scripted_members import (
     settle,
     wait_for_offset_logs,
 )
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -426,13 +428,20 @@ async def test_the_log_stays_small(rig: Any, monkeypatch: pytest.MonkeyPatch) ->
     groups = image(rig).groups
     logs = rig.broker.core._groups.logs
     number = groups.partition_of(GROUP).number
-    log = logs.get(PartitionId(groups.topic_id, number)).log
-    largest, shrunk, last = 0, 0, 0
-    for offset in range(200):
+    offsets_partition = logs.get(PartitionId(groups.topic_id, number))
+    log = offsets_partition.log
+
+    def is_written() -> bool:
+        end = image(rig).groups.partitions[number].next_offset
+        return not offsets_partition.rebuilding and log.log_end_offset == end
+
+    sizes = []
+    for offset in range(80):
         await one.commit(*((topic_id, partition, offset) for partition in range(4)))
-        largest, shrunk, last = max(largest, log.size_bytes), shrunk + (log.size_bytes < last), log.size_bytes
-    assert shrunk >= 2
-    assert largest < 14_000
+        await until(is_written, pause=0.001)  # otherwise the timing decides how many commits share a batch
+        sizes.append(log.size_bytes)
+    assert sum(after < before for before, after in pairwise(sizes)) >= 2
+    assert 7_000 < max(sizes) < 8_000
     await wait_for_offset_logs(rig.connection, lambda: image(rig))
     assert len(await replay_offsets(rig.connection, groups.topic_id)) == 4
 

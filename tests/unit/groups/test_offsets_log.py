@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from flyq.groups import offsets_log
 from flyq.groups.offset_records import decode_offset_record, encode_written
-from flyq.groups.offsets_log import Step, batch_of, merged, next_step, rebuilt_batches
+from flyq.groups.offsets_log import PendingChanges, Step, batch_of, next_step, rebuilt_batches, without_logged
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.records import GroupsChanged, WrittenOffset
@@ -137,10 +137,50 @@ def test_any_bytes_are_refused_or_read(key: bytes, value: bytes | None) -> None:
         return
 
 
+def merged(changes):
+    pending = PendingChanges()
+    for each in changes:
+        pending.add(each)
+    [batches] = pending.take().values()
+    assert (pending.count, pending.take()) == (0, {})
+    return batches
+
+
+@pytest.mark.parametrize(
+    ("end", "step", "logged"),
+    [
+        (9, Step.REBUILD, 0),
+        (10, Step.APPEND, 0),
+        (12, Step.APPEND, 2),
+        (13, Step.REBUILD, 0),
+        (15, Step.APPEND, 5),
+        (16, Step.SKIP, 0),
+    ],
+)
+def test_a_log_that_has_some_of_the_joined_changes_gets_the_rest(end, step, logged) -> None:
+    [joined] = merged([change(10, 2), change(12, 3), change(15, 1)])
+    batch = without_logged(joined, end)
+    assert (next_step(batch, end), batch.base_offset, batch.written) == (step, 10 + logged, joined.written[logged:])
+
+
+def test_changes_of_different_partitions_are_not_merged() -> None:
+    pending = PendingChanges()
+    for each in (change(0, 1), msgspec.structs.replace(change(1, 1), partition=5), change(1, 2)):
+        pending.add(each)
+    assert pending.count == 3
+    assert {number: [len(b.written) for b in batches] for number, batches in pending.take().items()} == {0: [3], 5: [1]}
+
+
+def test_merged_batches_are_bounded_in_bytes() -> None:
+    large = msgspec.structs.replace(entry(1, 1), metadata=bytes(offsets_log.MAX_BYTES_PER_BATCH * 2 // 5))
+    changes = [GroupsChanged(0, (), 0, base, 2, (WrittenOffset(b"g", 4, 0, large, 0),)) for base in range(5)]
+    assert [len(batch.written) for batch in merged(changes)] == [2, 2, 1]
+
+
 def test_consecutive_changes_of_one_epoch_are_merged() -> None:
     later_epoch = msgspec.structs.replace(change(20, 1), leader_epoch=99)
     changes = [change(10, 2), change(12, 3), change(18, 2), later_epoch]
-    joined = list(merged(changes))
+    joined = merged(changes)
     assert [(record.base_offset, len(record.written)) for record in joined] == [(10, 5), (18, 2), (20, 1)]
     assert [w for record in joined for w in record.written] == [w for record in changes for w in record.written]
     assert joined[2].leader_epoch == 99
