@@ -14,6 +14,7 @@ if accelerator.ENABLED:
 
 _OFFSET = struct.Struct(">iq")
 """Partition and offset."""
+_NO_ERROR = b"\0\0"
 
 DecodedCommit: TypeAlias = tuple[str, int, str, str | None, list[NamedOffset], bytes]
 """The group, the generation, the member id, the instance id, the offsets, and the response to send if all offsets are
@@ -22,15 +23,22 @@ stored, without its throttle time. That response is empty unless the request has
 
 def python_read_commit(reader: Reader, version: int) -> DecodedCommit:
     """Decode a request of version 2 or later. Raises `MalformedFrame` or `FrameTooLarge`."""
-    group, (generation,), member = reader.name(), reader.unpack(INT32), reader.name()
+    group = reader.name()
+    (generation,) = reader.unpack(INT32)
+    member = reader.name()
     instance = reader.string() if version >= 7 else None
     if version <= 4:
         reader.take(8)  # the retention time
-    offsets, start, no_tags, success = [], reader.position, b"\0" * reader.flexible, bytearray()
-    for _ in range(topics := reader.required_count()):
-        topic, count = reader.name(), reader.required_count()
-        if topics == 1:
-            success += reader.data[start : reader.position]
+    offsets = []
+    no_tags = b"\0" if reader.flexible else b""
+    success = bytearray()
+    topics_start = reader.position
+    topics = reader.required_count()
+    for _ in range(topics):
+        topic = reader.name()
+        count = reader.required_count()
+        if topics == 1:  # the response repeats the two counts and the name
+            success += reader.data[topics_start : reader.position]
         for _ in range(count):
             partition, offset = reader.unpack(_OFFSET)
             epoch = max(-1, reader.unpack(INT32)[0]) if version >= 6 else -1
@@ -39,10 +47,11 @@ def python_read_commit(reader: Reader, version: int) -> DecodedCommit:
             offsets.append(
                 NamedOffset(topic=topic, partition=partition, offset=offset, leader_epoch=epoch, metadata=metadata)
             )
-            success += INT32.pack(partition) + b"\0\0" + no_tags
+            success += INT32.pack(partition) + _NO_ERROR + no_tags
         reader.tags()
     reader.tags()
-    response = bytes(success + 2 * no_tags) if topics == 1 and offsets else b""
+    success += no_tags + no_tags  # of the topic, and of the response
+    response = bytes(success) if topics == 1 and offsets else b""
     return group, generation, member, instance, offsets, response
 
 

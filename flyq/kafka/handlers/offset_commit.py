@@ -30,6 +30,8 @@ from flyq.model.request import Reply
 
 _RESULT: Final = struct.Struct(">ih")
 """Partition and error code."""
+_THROTTLE_TIME_VERSION: Final = 3
+"""From this version, a response begins with the throttle time."""
 _PARTITION_ERRORS: Overrides = {
     **GROUP_ERRORS,
     NotAuthorized: Code.TOPIC_AUTHORIZATION_FAILED,
@@ -43,9 +45,8 @@ def offset_commit(call: Call, reader: Reader) -> Result:
     group, generation, member, instance, offsets, success = read_commit(reader, call.version)
     try:
         # Truncate an overlong id, so that the error is an unknown member and not an invalid request.
-        message = KafkaCommitRequest(
-            group_id(group), offsets, member.encode()[:MAX_MEMBER_ID], generation, optional_bytes(instance)
-        )
+        member_id = member.encode()[:MAX_MEMBER_ID]
+        message = KafkaCommitRequest(group_id(group), offsets, member_id, generation, optional_bytes(instance))
         # The wire format keeps every other field within the limits of its type.
         is_valid = len(offsets) <= MAX_ASSIGNED_PARTITIONS and len(message.instance or b"") <= MAX_INSTANCE_ID
         result = call.execute(message) if is_valid else call.check_and_execute(message)
@@ -55,13 +56,16 @@ def offset_commit(call: Call, reader: Reader) -> Result:
 
 
 def _respond_to_commit(success: bytes, call: Call, reply: Reply[NamedOffsetsResponse]) -> Body:
-    """Encode the results. See `DecodedCommit` for `success`."""
-    for result in reply.message.partitions:
-        if result.error:
-            success = b""
+    """Encode the results. `success` is the response if all offsets were stored, or empty; see `DecodedCommit`."""
+    results = reply.message.partitions
     if not success:
-        return _commit_response(call, reply.message.partitions)
-    return [INT32.pack(call.throttle_ms()) + success if call.version >= 3 else success]
+        return _commit_response(call, results)
+    for result in results:
+        if result.error:
+            return _commit_response(call, results)
+    if call.version >= _THROTTLE_TIME_VERSION:
+        return [INT32.pack(call.throttle_ms()) + success]
+    return [success]
 
 
 def _refuse_commit(offsets: list[NamedOffset], call: Call, error: FlyqError) -> Body:
@@ -73,11 +77,14 @@ def _commit_response(call: Call, offsets: Iterable[NamedOffset], group_error_cod
     flexible = call.flexible
     no_tags = b"\0" if flexible else b""
     for offset in offsets:
-        code: int = group_error_code or (offset.error and offset_code(offset))
+        code = group_error_code
+        if not code and offset.error:
+            code = offset_code(offset)
         if code:
             record_error(call, "offset_commit", code, offset.topic)
         topics.setdefault(offset.topic, []).append(_RESULT.pack(offset.partition, code) + no_tags)
-    parts = [INT32.pack(call.throttle_ms()) if call.version >= 3 else b"", pack_length(len(topics), flexible)]
+    throttle_time = INT32.pack(call.throttle_ms()) if call.version >= _THROTTLE_TIME_VERSION else b""
+    parts = [throttle_time, pack_length(len(topics), flexible)]
     for name, results in topics.items():
         parts += pack_string(name, flexible), pack_length(len(results), flexible), *results, no_tags
     return [b"".join(parts) + no_tags]

@@ -90,6 +90,7 @@ def apply_commits(
 def _commit(
     image: MetadataImage, draft: PartitionDraft, group: GroupState, commit: Commit, requested: CommittedOffset
 ) -> tuple[int, int]:
+    """Commit one offset. Return an error code or `OK_CODE`, and the Raft index of the stored offset or 0."""
     key = (requested.topic_id, requested.partition)
     current = draft.entry(commit.group, group, key)
     current_index = current.index if current is not None else 0
@@ -123,11 +124,12 @@ def check_commit(
     if group.share:
         return WrongGroupType.code
     key = (requested.topic_id, requested.partition)
-    return check_partition_exists(image, key) or (
-        _check_member_commit(group, commit, key)
-        if requested.previous is None
-        else _check_nonmember_commit(image, draft.group(commit.group), commit, requested.previous, key)
-    )
+    code = check_partition_exists(image, key)
+    if code != OK_CODE:
+        return code
+    if requested.previous is None:  # only a non-member says which entry it replaces
+        return _check_member_commit(group, commit, key)
+    return _check_nonmember_commit(image, draft.group(commit.group), commit, requested.previous, key)
 
 
 def check_partition_exists(image: MetadataImage, key: tuple[int, int]) -> int:

@@ -224,20 +224,21 @@ class GroupHandlers:
         return self._commit(message)
 
     async def _prepare_and_commit(self, message: OffsetCommitRequest) -> Reply[OffsetCommitResponse]:
+        """Commit in the cases that may first need the offsets topic, or a higher feature level."""
         await self._directory.groups()
         command = CommitOffsets([offset_commit(message, self._context.wall_ms())])
         if has_long_metadata(message.partitions) and (
             result := await self._directory.long_metadata_level.activate_for(command)
         ):
             return _unchanged_reply(message, result)
-        is_below = self._context.image().feature_level < START_OFFSETS_LEVEL
+        lacks_start_offsets = self._context.image().feature_level < START_OFFSETS_LEVEL
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         reply = await self._commit(message)
         # A commit with the reserved member id `START_MEMBER` sets start offsets, which say where a group begins before
         # its first real commit. Setting them for a group that has members needs a higher feature level. Only the result
         # shows that, because a member can join while the commit is in flight.
         errors = (result.error for result in reply.message.partitions)
-        if is_below and message.member == START_MEMBER and GroupHasMembers.code in errors:
+        if lacks_start_offsets and message.member == START_MEMBER and GroupHasMembers.code in errors:
             if self._context.image().supports(START_OFFSETS_LEVEL) and (
                 result := await self._proposer.result_if_unchanged(command, START_OFFSETS_LEVEL, deadline)
             ):

@@ -60,7 +60,8 @@ class KafkaOffsetHandlers:
         """Commit offsets. Only the coordinator accepts them. The common case creates no asyncio task."""
         # Number the commit at once, so that pipelined commits keep their order.
         number = next(self._directory.driver.commit_numbers)
-        image, items = self._context.image(), request.message.partitions
+        image = self._context.image()
+        items = request.message.partitions
         if image.groups is None or image.feature_level < KAFKA_LEVEL or not (offsets := _single_part(image, items)):
             return self._prepare_and_commit(request, number)
         partition = image.groups.partition_of(request.message.group)
@@ -71,11 +72,14 @@ class KafkaOffsetHandlers:
     async def _prepare_and_commit(
         self, request: ServiceRequest[KafkaCommitRequest], number: int
     ) -> Reply[NamedOffsetsResponse]:
-        partition = (await self._directory.kafka_groups()).partition_of(request.message.group)
+        """Commit in the cases that must wait first, or that have invalid, repeated or very many partitions."""
+        groups = await self._directory.kafka_groups()
+        partition = groups.partition_of(request.message.group)
         self._directory.check_coordinator(partition, request)
         named = await NamedCommit.resolve(self._context, request.message.partitions)
         for part in named.parts():
-            named.record(part, await self._commit_part(self._kafka_commit(request.message, partition, number, part)))
+            commit = self._kafka_commit(request.message, partition, number, part)
+            named.record(part, await self._commit_part(commit))
         return Reply(named.response())
 
     async def _commit_part(self, commit: KafkaCommit) -> list[int]:
@@ -89,9 +93,15 @@ class KafkaOffsetHandlers:
         self, message: KafkaCommitRequest, partition: OffsetsPartition, number: int, offsets: list[KafkaOffset]
     ) -> KafkaCommit:
         return KafkaCommit(
-            partition.leader_epoch, number, message.group, message.member, message.instance, message.generation,
-            self._context.wall_ms(), offsets,
-        )  # fmt: skip
+            leader_epoch=partition.leader_epoch,
+            number=number,
+            group=message.group,
+            member=message.member,
+            instance=message.instance,
+            generation=message.generation,
+            time_ms=self._context.wall_ms(),
+            offsets=offsets,
+        )
 
     async def fetch(self, request: ServiceRequest[KafkaOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Read offsets (O2). A group or partition that does not exist has no committed offset."""
@@ -161,10 +171,13 @@ class NamedCommit:
         self._keys = [partition_key(image, item) for item in items]
         self._codes: dict[PartitionKey | None, int] = {None: UnknownPartition.code}
         self._offsets = []
-        for key, item in dict(zip(self._keys, items, strict=True)).items():
-            if key is not None and len(item.metadata) > MAX_OFFSET_METADATA:
+        last_by_key = dict(zip(self._keys, items, strict=True))  # of a repeated partition, the last offset counts
+        for key, item in last_by_key.items():
+            if key is None:
+                continue
+            if len(item.metadata) > MAX_OFFSET_METADATA:
                 self._codes[key] = OffsetMetadataTooLarge.code
-            elif key is not None:
+            else:
                 self._offsets.append(KafkaOffset(*key, item.offset, item.leader_epoch, item.metadata))
 
     @classmethod
@@ -176,7 +189,8 @@ class NamedCommit:
     def parts(self) -> list[list[KafkaOffset]]:
         """Split the valid offsets so that each part fits into one Raft command."""
         offsets = self._offsets
-        step = MAX_COMMIT_BYTES_PER_COMMAND // (ENTRY_BYTES + max((len(o.metadata) for o in offsets), default=0))
+        longest_metadata = max((len(offset.metadata) for offset in offsets), default=0)
+        step = MAX_COMMIT_BYTES_PER_COMMAND // (ENTRY_BYTES + longest_metadata)
         return [offsets[start : start + step] for start in range(0, len(offsets), step)]
 
     def record(self, part: list[KafkaOffset], codes: Iterable[int]) -> None:
@@ -192,22 +206,21 @@ class NamedCommit:
 
 def _single_part(image: MetadataImage, items: list[NamedOffset]) -> list[KafkaOffset] | None:
     """Return the offsets if all are valid, no partition is repeated and they fit into one Raft command."""
-    offsets, size = {}, 0
+    offsets = {}
+    size = 0
     for item in items:
-        key, length = partition_key(image, item), len(item.metadata)
-        size += ENTRY_BYTES + length
-        if key is None or key in offsets or length > MAX_OFFSET_METADATA or size > MAX_COMMIT_BYTES_PER_COMMAND:
+        key = partition_key(image, item)
+        metadata_bytes = len(item.metadata)
+        size += ENTRY_BYTES + metadata_bytes
+        if key is None or key in offsets or metadata_bytes > MAX_OFFSET_METADATA or size > MAX_COMMIT_BYTES_PER_COMMAND:
             return None
-        offsets[key] = KafkaOffset(key[0], key[1], item.offset, item.leader_epoch, item.metadata)
+        topic_id, partition = key
+        offsets[key] = KafkaOffset(topic_id, partition, item.offset, item.leader_epoch, item.metadata)
     return list(offsets.values())
 
 
 def _commit_reply(items: list[NamedOffset], result: CommitResult) -> Reply[NamedOffsetsResponse]:
-    for outcome in result.outcomes:
-        if outcome.error is not None:
-            break
-    else:
-        return Reply(NamedOffsetsResponse(items))
+    """Return the request's items, with the error code of each offset that was refused."""
     results = items.copy()
     for position, outcome in enumerate(result.outcomes):
         if outcome.error is not None:
