@@ -1,7 +1,8 @@
 """Batch a broker's offset commits into metadata commands, without I/O (O1).
 
-Commits wait only while another command is in flight, and not once the batch is full. A malformed commit is rejected
-before batching; individual partitions are validated when the command is applied.
+Commits wait while another command is in flight, and briefly for the clients that it has answered, but not once the
+batch is full. A malformed commit is rejected before batching; individual partitions are validated when the command is
+applied.
 
 Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
@@ -18,12 +19,16 @@ from flyq.metadata.commands.field_types import MAX_ID
 from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, CommitOffsets, KafkaCommit
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown, error_from_code
 from flyq.model.limits import MAX_COMMAND_BYTES, MAX_PARTITIONS_PER_TOPIC
+from flyq.model.returning_clients import ReturningClients
 
 BUSY_LINGER_SECONDS: Final = 0.018
-"""The maximum wait while a command is in flight (O1). The waiting commits are sent in the next command."""
+"""The maximum wait for a command (O1). It exceeds a flush of most disks, so commands overlap only if one is slow."""
 MAX_ENTRIES_PER_COMMAND: Final = 500
-"""Maximum offsets per command, unless a single commit has more."""
+"""Maximum offsets per command, unless a single commit has more. Applying a command blocks each broker's event loop."""
 MAX_COMMIT_BYTES_PER_COMMAND: Final = MAX_COMMAND_BYTES // 4
+"""Maximum bytes per command, unless a single commit has more."""
+MAX_COMMIT_BYTES: Final = MAX_COMMAND_BYTES - 1024
+"""The largest commit. The rest of a command is left for its own fields."""
 MAX_PENDING_BYTES: Final = 8 * MAX_COMMAND_BYTES
 """Limit on commits that are queued or in flight. Further ones fail with `BrokerBusy`."""
 ENTRY_BYTES: Final = 64
@@ -69,6 +74,19 @@ class CommitResult:
         self.error = error
 
 
+class _Commits:
+    """The commits of one command, with their tokens. `entries` counts their offsets, and `size` their bytes."""
+
+    __slots__ = ("commits", "entries", "proposed_at", "size", "tokens")
+
+    def __init__(self) -> None:
+        self.tokens: list[Token] = []
+        self.commits: list[AnyCommit] = []
+        self.entries = 0
+        self.size = 0
+        self.proposed_at = 0.0
+
+
 class CommitQueue:
     """Batches commits from either FlyQ clients or Kafka clients. `command` builds a metadata command from a batch."""
 
@@ -76,40 +94,60 @@ class CommitQueue:
         self._command = command
         self._number = 0
         self._pending_bytes = 0
-        self._in_flight: dict[int, tuple[list[tuple[Token, AnyCommit]], int]] = {}
-        self._reset_queue()
-
-    def _reset_queue(self) -> None:
-        self._waiting: list[tuple[Token, AnyCommit, int]] = []  # with the commit's size
-        self._entries = self._bytes = 0
-        self._first_queued_at: float | None = None
+        self._waiting: list[_Commits] = []
+        """The next commands. All but the last are full."""
+        self._first_queued_at = 0.0
+        self._in_flight: dict[int, _Commits] = {}
+        self._returning = ReturningClients()
+        self._answered: set[tuple[bytes, bytes]] = set()
+        """The group and member id of each client that the latest command has answered, until it commits again."""
 
     @property
     def next_due(self) -> float | None:
         """When queued commits are due, or None if there are none. `add`, `done` and `failed` can move it earlier."""
+        if not self._waiting:
+            return None
+        first = self._waiting[0]
         if (
-            self._first_queued_at is None
-            or not self._in_flight
-            or self._entries >= MAX_ENTRIES_PER_COMMAND
-            or self._bytes >= MAX_COMMIT_BYTES_PER_COMMAND
+            len(self._waiting) > 1
+            or first.entries >= MAX_ENTRIES_PER_COMMAND
+            or first.size >= MAX_COMMIT_BYTES_PER_COMMAND
         ):
             return self._first_queued_at
-        return self._first_queued_at + BUSY_LINGER_SECONDS
+        latest = self._first_queued_at + BUSY_LINGER_SECONDS
+        if self._in_flight:
+            return latest
+        return min(max(self._first_queued_at, self._returning.wait_until), latest)
 
     def add(self, token: Token, commit: AnyCommit, now: float) -> None:
         """Queue a commit. Raises `BrokerBusy`, or `InvalidRequest` if it is too large or has a value out of range."""
         _check(commit)
         size = _size(commit)
-        if size > MAX_COMMAND_BYTES - 1024:
+        if size > MAX_COMMIT_BYTES:
             raise InvalidRequest(f"a commit of {size} bytes is too large; commit fewer partitions at once")
         if self._pending_bytes + size > MAX_PENDING_BYTES:
             raise BrokerBusy("too many commits are in flight; retry with backoff")
-        self._waiting.append((token, commit, size))
-        self._entries += len(commit.offsets)
-        self._bytes += size
         self._pending_bytes += size
-        if self._first_queued_at is None:
+
+        entries = len(commit.offsets)
+        if not self._waiting:
             self._first_queued_at = now
+            self._waiting.append(_Commits())
+        elif (
+            self._waiting[-1].entries + entries > MAX_ENTRIES_PER_COMMAND
+            or self._waiting[-1].size + size > MAX_COMMIT_BYTES_PER_COMMAND
+        ):
+            self._waiting.append(_Commits())
+        last = self._waiting[-1]
+        last.tokens.append(token)
+        last.commits.append(commit)
+        last.entries += entries
+        last.size += size
+
+        client = (commit.group, commit.member)
+        if now < self._returning.window_end and client in self._answered:
+            self._answered.remove(client)
+            self._returning.returned()
 
     def take(self, now: float) -> list[Batch]:
         """Return the commands that are due."""
@@ -117,56 +155,47 @@ class CommitQueue:
         if due is None or now < due:
             return []
         batches = []
-        commits: list[tuple[Token, AnyCommit]] = []
-        entries = size = 0
-        for token, commit, commit_size in self._waiting:
-            if commits and (
-                entries + len(commit.offsets) > MAX_ENTRIES_PER_COMMAND
-                or size + commit_size > MAX_COMMIT_BYTES_PER_COMMAND
-            ):
-                batches.append(self._start_batch(commits, size))
-                commits, entries, size = [], 0, 0
-            commits.append((token, commit))
-            entries, size = entries + len(commit.offsets), size + commit_size
-        batches.append(self._start_batch(commits, size))
-        self._reset_queue()
+        for commits in self._waiting:
+            self._number += 1
+            commits.proposed_at = now
+            self._in_flight[self._number] = commits
+            batches.append(Batch(self._number, self._command(commits.commits)))
+        self._waiting.clear()
         return batches
 
-    def _start_batch(self, commits: list[tuple[Token, AnyCommit]], size: int) -> Batch:
-        self._number += 1
-        self._in_flight[self._number] = commits, size
-        return Batch(self._number, self._command([commit for _, commit in commits]))
-
-    def done(self, number: int, results: Sequence[Sequence[Sequence[int]]]) -> list[CommitResult]:
+    def done(self, number: int, results: Sequence[Sequence[Sequence[int]]], now: float) -> list[CommitResult]:
         """Complete the commits of an applied command, using the `results` from its reply.
 
         `results` has a list for each commit, with a pair of error code and `entry_index` for each partition.
         """
-        commits, size = self._in_flight.pop(number)
-        self._pending_bytes -= size
+        applied = self._in_flight.pop(number)
+        self._pending_bytes -= applied.size
+        self._answered.clear()
         completed = []
-        for (token, _), commit_results in zip(commits, results, strict=True):
+        for token, commit, commit_results in zip(applied.tokens, applied.commits, results, strict=True):
+            self._answered.add((commit.group, commit.member))
             outcomes = []
             for code, index in commit_results:
-                outcomes.append(PartitionOutcome(error_from_code(code, "") if code else None, index))
+                error = error_from_code(code, "") if code else None
+                outcomes.append(PartitionOutcome(error, index))
             completed.append(CommitResult(token, outcomes))
+        self._returning.answered(len(self._answered), now - applied.proposed_at, now)
         return completed
 
     def failed(self, number: int, error: FlyqError) -> list[CommitResult]:
         """Fail the commits of a command that was rejected or has an unknown outcome. They are safe to retry (O1)."""
-        commits, size = self._in_flight.pop(number)
-        self._pending_bytes -= size
-        return [CommitResult(token, (), error) for token, _ in commits]
+        commits = self._in_flight.pop(number)
+        self._pending_bytes -= commits.size
+        return [CommitResult(token, (), error) for token in commits.tokens]
 
     def fail_all(self) -> list[CommitResult]:
         """Fail all pending commits because the broker is stopping."""
         error = OutcomeUnknown("the broker is stopping; retry the commit on another broker with the same epoch and seq")
-        tokens = [token for commits, _ in self._in_flight.values() for token, _ in commits]
-        tokens += [token for token, _, _ in self._waiting]
+        pending = [*self._in_flight.values(), *self._waiting]
         self._in_flight.clear()
+        self._waiting.clear()
         self._pending_bytes = 0
-        self._reset_queue()
-        return [CommitResult(token, (), error) for token in tokens]
+        return [CommitResult(token, (), error) for commits in pending for token in commits.tokens]
 
 
 def _check(commit: AnyCommit) -> None:

@@ -25,7 +25,8 @@ from flyq.raft.interfaces import Applied
 T = TypeVar("T")
 
 _MAX_COLLECT_SECONDS: Final = 0.003
-"""How long commits that are due may be delayed while every event loop iteration brings more."""
+"""How long commits that are due may be delayed while every event loop iteration brings more. It is enough to read
+dozens of commits, and ends the delay under a constant stream of them."""
 
 
 class CommitWaiter(Hashable, Protocol):
@@ -61,10 +62,14 @@ class CommitDriver:
         self._queues: dict[type, CommitQueue] = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
         self._send_handle: asyncio.Handle | None = None
         self._send_at = inf
+        """When `_send_handle` is due, or `inf` if there is none."""
         self._expects_more = False
+        """Whether the next event loop iteration is likely to bring further commits."""
         self._collect_until = inf
+        """When commits that are due stop waiting for those, or `inf` while none is due."""
         self._timer = SharedTimer(self._loop, _time_out)
         self._unanswered = self._timer.deadlines
+        """The waiters that have neither got their result nor timed out."""
         self._stopped = False
 
     def submit(self, commit: AnyCommit, waiter: CommitWaiter, timeout: float) -> None:
@@ -74,7 +79,8 @@ class CommitDriver:
         """
         if self._stopped:
             raise BrokerShuttingDown
-        queue, now = self._queues[type(commit)], self._now()
+        queue = self._queues[type(commit)]
+        now = self._now()
         queue.add(waiter, commit, now)
         self._expects_more = bool(self._unanswered)  # a lone commit is never delayed
         self._timer.add(waiter, timeout)
@@ -95,16 +101,18 @@ class CommitDriver:
             self._complete(queue.fail_all())
 
     def _schedule(self, queue: CommitQueue, now: float) -> None:
+        """Have `_send_due` run when the queue's commits are due, unless it already runs by then."""
         due = queue.next_due
         if due is None or due >= self._send_at:
             return
         if self._send_handle is not None:
             self._send_handle.cancel()
         self._send_at = due
-        # `call_soon` lets the other commits of this event loop pass join the command.
-        self._send_handle = (
-            self._loop.call_soon(self._send_due) if due <= now else self._loop.call_later(due - now, self._send_due)
-        )
+        if due <= now:
+            # The other commits of this event loop iteration can still join the command.
+            self._send_handle = self._loop.call_soon(self._send_due)
+        else:
+            self._send_handle = self._loop.call_later(due - now, self._send_due)
 
     def _send_due(self) -> None:
         now = self._now()
@@ -114,17 +122,22 @@ class CommitDriver:
             self._expects_more = False
             self._send_handle = self._loop.call_soon(self._send_due)
             return
-        self._send_handle, self._send_at, self._collect_until = None, inf, inf
+        self._send_handle = None
+        self._send_at = inf
+        self._collect_until = inf
         for queue in self._queues.values():
             for batch in queue.take(now):
-                self._spawn(propose_commits(self._propose, batch.command, partial(self._on_end, queue, batch.number)))
+                on_end = partial(self._on_end, queue, batch.number)
+                self._spawn(propose_commits(self._propose, batch.command, on_end))
             self._schedule(queue, now)
 
-    def _on_end(self, queue: CommitQueue, number: int, results: Any) -> None:
-        done = queue.failed(number, results) if isinstance(results, FlyqError) else queue.done(number, results)
-        self._expects_more = len(done) > 1  # their clients may commit again at once
-        self._schedule(queue, self._now())
-        self._complete(done)
+    def _on_end(self, queue: CommitQueue, number: int, outcome: Any) -> None:
+        """Answer the commits of a command. `outcome` is the `results` of its reply, or a `FlyqError`."""
+        now = self._now()
+        results = queue.failed(number, outcome) if isinstance(outcome, FlyqError) else queue.done(number, outcome, now)
+        self._expects_more = len(results) > 1  # their clients may commit again at once
+        self._schedule(queue, now)
+        self._complete(results)
 
     def _complete(self, results: list[CommitResult]) -> None:
         for result in results:

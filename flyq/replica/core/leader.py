@@ -222,7 +222,7 @@ class Leader:
             if remote is not None and remote.skipped_to:
                 for _, header in batches:
                     check_not_skipped(self._store.log, remote, header)
-        self.produce_queue.add(request, data, batches, acks)
+        self.produce_queue.add(request, data, batches, acks, now)
 
     def check_admission(self, acks: int, now: Now) -> None:
         """Raise the error of `admit` if this leader now accepts no request with these `acks`."""

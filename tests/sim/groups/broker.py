@@ -286,8 +286,10 @@ class Broker:
             if pending[0]:
                 pending[0] = False
                 error = reply.error()
-                self._complete_commits(self.commit_queue.done(number, reply.payload["results"]) if error is None
-                           else self.commit_queue.failed(number, error))  # fmt: skip
+                if error is None:
+                    self._complete_commits(self.commit_queue.done(number, reply.payload["results"], self.world.now))
+                else:
+                    self._complete_commits(self.commit_queue.failed(number, error))
 
         self.propose(command, on_applied)
         self.world.after(PROPOSAL_TIMEOUT, self.on_commit_timeout, process_id, number, pending)

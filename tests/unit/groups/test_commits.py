@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from flyq.groups.commits import BUSY_LINGER_SECONDS, MAX_ENTRIES_PER_COMMAND, CommitQueue
 from flyq.groups.expiry import expired
@@ -13,6 +14,7 @@ from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
 from flyq.model.errors import BrokerBusy, InvalidRequest, NotOwner, OutcomeUnknown
 from flyq.model.limits import MAX_OFFSET_METADATA
+from flyq.model.returning_clients import MIN_WINDOW_SECONDS, WAIT_FROM_SCORE
 
 
 def commit(entries: int = 1, metadata: bytes = b"") -> Commit:
@@ -27,7 +29,7 @@ def test_commits_are_due_at_once_and_share_a_command() -> None:
     [batch] = committing.take(10.001)
     assert [len(c.offsets) for c in batch.command.commits] == [1, 2]
     assert committing.next_due is None
-    first, second = committing.done(batch.number, [[(0, 77)], [(0, 77), (NotOwner.code, 3)]])
+    first, second = committing.done(batch.number, [[(0, 77)], [(0, 77), (NotOwner.code, 3)]], 10.002)
     assert (first.token, first.outcomes[0].error, first.outcomes[0].entry_index) == ("a", None, 77)
     assert isinstance(second.outcomes[1].error, NotOwner)
     assert second.outcomes[1].entry_index == 3
@@ -41,11 +43,82 @@ def test_commits_during_a_command_in_flight_share_the_next() -> None:
         committing.add(n, commit(), 1.005 + n / 10_000)
     assert committing.next_due == 1.005 + BUSY_LINGER_SECONDS
     assert committing.take(1.010) == []
-    committing.done(first.number, [[(0, 1)]])
+    committing.done(first.number, [[(0, 1)]], 1.010)
     [second] = committing.take(1.010)
     assert len(second.command.commits) == 20
     committing.add("late", commit(), 1.011)
     assert [len(batch.command.commits) for batch in committing.take(1.011 + BUSY_LINGER_SECONDS)] == [1]
+
+
+class Committers:
+    """Members that commit through one queue. A command takes 2 ms."""
+
+    def __init__(self) -> None:
+        self.queue = CommitQueue()
+        self.now = 1.0
+
+    def add(self, members, entries=1) -> None:
+        for member in members:
+            self.queue.add(member, replace(commit(entries), member=member.encode()), self.now)
+
+    def run(self, meanwhile="") -> str:
+        """Send and apply the next command, during which the members in `meanwhile` commit. Return its members."""
+        self.now = max(self.now, self.queue.next_due)
+        [batch] = self.queue.take(self.now)
+        self.add(meanwhile)
+        self.now += 0.002
+        results = self.queue.done(batch.number, [[(0, 1)]] * len(batch.command.commits), self.now)
+        return "".join(sorted(result.token for result in results))
+
+
+@pytest.fixture
+def waiting():
+    """The members a to d have always committed again at once, and have just been answered. Member z waits."""
+    committers = Committers()
+    for _ in range(WAIT_FROM_SCORE):
+        committers.add("abcd")
+        committers.run()
+    committers.add("abcd")
+    committers.run(meanwhile="z")
+    return committers
+
+
+def test_a_command_waits_until_most_of_the_answered_members_have_returned(waiting) -> None:
+    waiting.add("ab")
+    assert waiting.queue.next_due == pytest.approx(waiting.now + MIN_WINDOW_SECONDS)
+    waiting.add("c")
+    assert waiting.queue.next_due <= waiting.now
+    assert waiting.run() == "abcz"
+
+
+def test_other_members_and_repeated_commits_are_not_returns(waiting) -> None:
+    waiting.add("aaawxy")
+    assert waiting.queue.next_due > waiting.now
+
+
+def test_a_full_command_does_not_wait_for_members_to_return(waiting) -> None:
+    waiting.add("y", MAX_ENTRIES_PER_COMMAND - 1)
+    assert waiting.queue.next_due <= waiting.now
+
+
+def test_the_wait_for_members_does_not_prolong_the_longest_wait(waiting) -> None:
+    waiting.add("abcd")
+    [batch] = waiting.queue.take(waiting.now)
+    waiting.add("y")
+    waiting.now += BUSY_LINGER_SECONDS
+    waiting.queue.done(batch.number, [[(0, 1)]] * 5, waiting.now)
+    assert len(waiting.queue.take(waiting.now)) == 1
+
+
+@pytest.mark.parametrize(("members", "pause"), [("a", 0), ("abcd", 2 * MIN_WINDOW_SECONDS)], ids=["lone", "pausing"])
+def test_commits_of_a_lone_member_or_of_pausing_ones_never_wait(members, pause) -> None:
+    committers = Committers()
+    for _ in range(3 * WAIT_FROM_SCORE):
+        committers.add(members)
+        assert committers.queue.next_due <= committers.now
+        committers.run(meanwhile="z" if pause else "")
+        assert not pause or committers.queue.next_due <= committers.now
+        committers.now += pause
 
 
 def test_many_are_due_at_once_and_split() -> None:
@@ -68,7 +141,7 @@ def test_bounds() -> None:
         for n in range(100):
             committing.add(n, large, 1.0)
     for batch in committing.take(1.0):
-        committing.done(batch.number, [[(0, 1)] * 500] * len(batch.command.commits))
+        committing.done(batch.number, [[(0, 1)] * 500] * len(batch.command.commits), 1.5)
     committing.add("again", large, 2.0)
 
 

@@ -9,10 +9,20 @@ from msgspec.structs import replace
 
 from flyq.model.errors import NotLeader
 from flyq.model.ids import PartitionId
+from flyq.model.returning_clients import WAIT_FROM_SCORE
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.replica.core import produce
-from flyq.replica.core.append_rounds import COLLECT_ITERATIONS, COLLECT_SECONDS, MAX_ROUND_SECONDS, ROUND_COMMIT_TIMES
+from flyq.replica.core.append_rounds import (
+    COLLECT_ITERATIONS,
+    COLLECT_SECONDS,
+    MAX_ROUND_SECONDS,
+    ROUND_COMMIT_TIMES,
+    SLOW_COMMIT_SECONDS,
+    SLOW_DISK_REQUESTS,
+    AppendRounds,
+    PartitionRounds,
+)
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.links import NEAR_EXPIRY_SECONDS, Link
 from flyq.replica.core.messages import OK, PartitionAck, PeerFrame
@@ -192,6 +202,119 @@ def test_without_followers_a_committed_round_lasts_a_few_short_iterations(second
         assert (broker.appended, broker.rounds.due_at) == (BUSY, -inf)  # no timer is needed
         broker.advance(seconds)
     assert broker.appended == BUSY + 1 and broker.must_flush
+
+
+@pytest.mark.parametrize(
+    ("replicas", "seconds", "requests", "opens"),
+    [
+        ((1,), COMMIT_SECONDS, SLOW_DISK_REQUESTS, True),
+        ((1,), COMMIT_SECONDS, SLOW_DISK_REQUESTS - 1, False),
+        ((1,), SLOW_COMMIT_SECONDS / 2, SLOW_DISK_REQUESTS, False),
+        ((1, 2, 3), COMMIT_SECONDS, SLOW_DISK_REQUESTS, False),
+    ],
+)
+def test_a_few_requests_open_a_round_on_a_slow_disk_without_followers(replicas, seconds, requests, opens):
+    broker = Broker([replicas] * 4)
+    broker.produce("timed")
+    broker.commit(seconds=seconds)
+    broker.fill(requests)
+    assert broker.rounds.is_open == opens
+
+
+class Load:
+    """Drives `AppendRounds` alone, with one partition whose appends each commit after `commit_seconds`."""
+
+    STEP_SECONDS = 0.00005
+
+    def __init__(self, has_followers, commit_seconds):
+        self.rounds = AppendRounds(BUSY, BUSY_PARTITION)
+        self.partition = PartitionRounds(self.rounds, PartitionId(9, 0))
+        self.has_followers = has_followers
+        self.commit_seconds = commit_seconds
+        self.now = 0.0
+        self.queued = 0
+        self.end = 0
+        self.committed = 0
+        self.committed_at = 0.0
+        self.commits = []
+        """The time and size of each append."""
+
+    def run(self, arrivals, return_seconds=inf, seconds=0.06):
+        """Requests come at the times in `arrivals`, and again `return_seconds` after their commit.
+
+        Return the size of each append, and how long after the previous commit it began.
+        """
+        arrivals = sorted(arrivals)
+        appends = []
+        while self.now < seconds:
+            self.now += self.STEP_SECONDS
+            while self.commits and self.commits[0][0] <= self.now:
+                self.committed_at, size = self.commits.pop(0)
+                self.committed += size
+                self.partition.committed_up_to(self.committed, self.now)
+                arrivals = sorted(arrivals + [self.now + return_seconds] * size)
+            while arrivals and arrivals[0] <= self.now:
+                arrivals.pop(0)
+                self.rounds.arrived(self.now)
+                self.queued += 1
+            for _ in range(COLLECT_ITERATIONS + 1):
+                self.rounds.advance(self.now)
+            if self.queued and self.rounds.is_open:
+                self.partition.wait()
+            elif self.queued:
+                appends.append((self.queued, self.now - self.committed_at))
+                self._append()
+        return appends
+
+    def _append(self):
+        self.end += self.queued
+        self.partition.appended(self.queued, self.end, self.has_followers, self.now)
+        self.commits.append((self.now + self.commit_seconds, self.queued))
+        self.queued = 0
+        self.rounds.advance(self.now)
+
+
+TWO_HALVES = [0.0] * 10 + [0.0005] * 10
+with_and_without_followers = pytest.mark.parametrize("has_followers", [True, False])
+
+
+@with_and_without_followers
+def test_on_a_slow_disk_two_halves_of_producers_come_to_share_a_round(has_followers):
+    sizes = [size for size, _ in Load(has_followers, 0.003).run(TWO_HALVES, return_seconds=0.0004)]
+    assert sizes[0] == 10 and set(sizes[WAIT_FROM_SCORE + 1 :]) == {20}
+
+
+def test_on_a_fast_disk_a_round_does_not_wait_for_its_producers():
+    appends = Load(False, 0.001).run(TWO_HALVES, return_seconds=0.0004)
+    assert {size for size, _ in appends} == {10}
+
+
+@with_and_without_followers
+@pytest.mark.parametrize("commit_seconds", [0.001, 0.002, 0.008])
+def test_requests_at_a_steady_rate_wait_only_for_the_running_commit(has_followers, commit_seconds):
+    arrivals = [0.0] * BUSY_PARTITION + [number / 10_000 for number in range(1000)]
+    appends = Load(has_followers, commit_seconds).run(arrivals, seconds=0.1)
+    assert len(appends) > 10 and max(delay for _, delay in appends[1:]) < 2 * Load.STEP_SECONDS
+
+
+def test_producers_that_pause_are_not_awaited():
+    appends = Load(False, 0.003).run(TWO_HALVES, return_seconds=0.002)
+    assert max(delay for _, delay in appends) < 2 * Load.STEP_SECONDS
+
+
+def test_a_round_waits_only_briefly_for_producers_that_have_stopped():
+    load = Load(False, 0.003)
+    load.run(TWO_HALVES, return_seconds=0.0004, seconds=0.03)
+    [(size, delay)] = load.run([load.now], seconds=0.06)
+    assert size == 1 and delay == pytest.approx(0.0015, abs=2 * Load.STEP_SECONDS)
+
+
+def test_no_round_opens_if_its_requests_have_committed_meanwhile():
+    rounds = AppendRounds(BUSY, BUSY_PARTITION)
+    rounds.appended(BUSY, 1, True)
+    rounds.completed(BUSY, rounds.number)
+    rounds.advance(1.0)
+    assert (rounds.is_open, rounds.due_at) == (False, inf)
 
 
 @pytest.mark.parametrize("slow", [{"numbers": [0]}, {"peers": [2]}], ids=["partitions", "follower"])
