@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from flyq.groups.commits import BUSY_LINGER_SECONDS, MAX_ENTRIES_PER_COMMAND, CommitQueue
+from flyq.groups.commits import BUSY_LINGER_SECONDS, MAX_COMMIT_BYTES_PER_COMMAND, MAX_ENTRIES_PER_COMMAND, CommitQueue
 from flyq.groups.expiry import expired
 from flyq.metadata.commands.commands import decode_command, encode_command
 from flyq.metadata.commands.group_commands import Commit, CommitOffsets, CommittedOffset
@@ -19,6 +19,9 @@ from flyq.model.returning_clients import MIN_WINDOW_SECONDS, WAIT_FROM_SCORE
 
 def commit(entries: int = 1, metadata: bytes = b"") -> Commit:
     return Commit(b"g", b"m", 5, 1, 9, [CommittedOffset(4, n, 1, metadata=metadata) for n in range(entries)])
+
+
+LARGE = commit(MAX_COMMIT_BYTES_PER_COMMAND // MAX_OFFSET_METADATA, bytes(MAX_OFFSET_METADATA))
 
 
 def test_commits_are_due_at_once_and_share_a_command() -> None:
@@ -130,6 +133,24 @@ def test_many_are_due_at_once_and_split() -> None:
     assert len({b.number for b in batches}) == 2
     tokens = [done.token for b in batches for done in committing.failed(b.number, OutcomeUnknown())]
     assert tokens == list(range(7))
+
+
+@pytest.mark.parametrize(
+    ("commits", "commands"),
+    [
+        ([commit(MAX_ENTRIES_PER_COMMAND - 1), commit(2)], 2),
+        ([commit(metadata=bytes(MAX_OFFSET_METADATA)), LARGE], 2),
+        ([LARGE], 1),
+    ],
+    ids=["entries", "bytes", "one commit"],
+)
+def test_a_full_command_does_not_wait_for_the_one_in_flight(commits, commands) -> None:
+    committing = CommitQueue()
+    committing.add("in flight", commit(), 1.0)
+    committing.take(1.0)
+    for token, each in enumerate(commits):
+        committing.add(token, each, 1.0)
+    assert len(committing.take(1.0)) == commands
 
 
 def test_bounds() -> None:

@@ -309,6 +309,61 @@ def test_a_round_waits_only_briefly_for_producers_that_have_stopped():
     assert size == 1 and delay == pytest.approx(0.0015, abs=2 * Load.STEP_SECONDS)
 
 
+def open_rounds(has_followers=True):
+    """Return rounds of which one has opened at time 0."""
+    rounds = AppendRounds(BUSY, BUSY_PARTITION)
+    rounds.appended(BUSY, 1, has_followers)
+    rounds.advance(0.0)
+    return rounds
+
+
+def test_a_commit_time_after_the_end_of_a_round_schedules_nothing():
+    rounds = open_rounds()
+    rounds.advance(MAX_ROUND_SECONDS)
+    rounds.measured(COMMIT_SECONDS)
+    assert rounds.due_at == inf
+
+
+def test_a_longer_commit_time_does_not_prolong_a_round():
+    rounds = open_rounds()
+    rounds.measured(COMMIT_SECONDS)
+    rounds.measured(2 * COMMIT_SECONDS)
+    rounds.completed(BUSY, rounds.number)
+    rounds.advance(2 * COMMIT_SECONDS)
+    assert rounds.due_at == ROUND_COMMIT_TIMES * COMMIT_SECONDS
+
+
+def test_an_append_during_a_round_does_not_open_it_again():
+    rounds = open_rounds()
+    rounds.appended(1, 1, True)
+    assert (rounds.is_open, rounds.due_at) == (True, MAX_ROUND_SECONDS)
+
+
+def test_the_stalled_requests_of_a_partition_count_for_one_round():
+    rounds = open_rounds()
+    rounds.advance(MAX_ROUND_SECONDS)
+    rounds.appended(1, BUSY + 1, True)
+    assert rounds.due_at == inf
+
+
+def test_with_followers_neither_the_first_commits_nor_the_last_end_a_round():
+    rounds = open_rounds()
+    for requests in (1, BUSY - 2, 1):
+        rounds.completed(requests, rounds.number)
+        rounds.advance(COMMIT_SECONDS)
+        assert rounds.is_open
+
+
+def test_the_wait_for_producers_does_not_exceed_the_limit_of_a_waiting_partition():
+    load = Load(False, 0.003)
+    load.run(TWO_HALVES, return_seconds=0.0004, seconds=0.03)
+    load.run([], seconds=load.commits[0][0] + 0.0001)
+    assert load.rounds.is_open and load.rounds.due_at > load.now
+    load.rounds.wait(PartitionId(9, 1), 0.0005)
+    load.rounds.arrived(load.now)
+    assert load.rounds.due_at < load.now
+
+
 def test_no_round_opens_if_its_requests_have_committed_meanwhile():
     rounds = AppendRounds(BUSY, BUSY_PARTITION)
     rounds.appended(BUSY, 1, True)
