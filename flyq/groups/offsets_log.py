@@ -23,6 +23,8 @@ MAX_RECORDS_PER_BATCH = 1_000
 """Maximum records per batch of a rebuilt log, or of several commands."""
 MAX_BYTES_PER_BATCH = 1024 * 1024
 """Maximum key and value bytes per batch of a rebuilt log, or of several commands."""
+MERGE_FROM_CHANGES = 6
+"""From this many consecutive changes in a write, they share a batch. With fewer, each has its own, as in Kafka."""
 MAX_OFFSET_SPAN = 2**30
 """Maximum offset span per batch of a rebuilt log, because segments use 32-bit relative offsets."""
 _RECORD_BYTES = MAX_MEMBER_ID + 100
@@ -63,15 +65,19 @@ def next_step(record: GroupsChanged | PendingBatch, log_end: int) -> Step:
     return Step.REBUILD
 
 
-def without_logged(batch: PendingBatch, log_end: int) -> PendingBatch:
-    """Return the part of a batch that a log lacks, if the log ends between two of its changes, or else the batch.
+def batches_to_append(joined: PendingBatch, log_end: int) -> Iterator[PendingBatch]:
+    """Yield the batches in which a log that ends at `log_end` gets the joined changes.
 
-    After a restart or a rebuild, the log can already hold the first of the changes that were joined.
+    After a restart or a rebuild, the log can already hold the first of them, which are then left out.
     """
-    if log_end not in batch.joined_at:
-        return batch
-    missing = batch.written[log_end - batch.base_offset :]
-    return PendingBatch(log_end, batch.leader_epoch, missing, batch.size)
+    starts = [joined.base_offset, *joined.joined_at]
+    if log_end in starts:
+        starts = starts[starts.index(log_end) :]
+    if len(starts) >= MERGE_FROM_CHANGES:
+        starts = starts[:1]
+    for start, end in pairwise([*starts, joined.base_offset + len(joined.written)]):
+        written = joined.written[start - joined.base_offset : end - joined.base_offset]
+        yield PendingBatch(start, joined.leader_epoch, written, joined.size)
 
 
 class PendingChanges:

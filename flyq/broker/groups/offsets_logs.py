@@ -18,9 +18,9 @@ from flyq.groups.offsets_log import (
     PendingChanges,
     Step,
     batch_of,
+    batches_to_append,
     next_step,
     rebuilt_batches,
-    without_logged,
 )
 from flyq.host.concurrency.tasks import start_loop
 from flyq.host.fair_turns import rest
@@ -236,11 +236,11 @@ class OffsetsLogs:
     def _append(self, topic_id: int, changes: Mapping[int, list[PendingBatch]]) -> set[int]:
         """Append each partition's changes, in a worker. Return the partitions that must be rebuilt."""
         stale: set[int] = set()
-        for number, batches in changes.items():
+        for number, pending in changes.items():
             log = self.partitions[PartitionId(topic_id, number)].log
             size_limit = max(REBUILD_MIN_BYTES, REBUILD_GROWTH * self._size_after_rebuild.get(number, 0))
-            for joined in batches:
-                batch = without_logged(joined, log.log_end_offset)
+            batches = [batch for joined in pending for batch in batches_to_append(joined, log.log_end_offset)]
+            for batch in batches:
                 step = next_step(batch, log.log_end_offset)
                 if step is Step.SKIP:
                     continue

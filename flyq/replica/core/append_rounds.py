@@ -15,8 +15,8 @@ from flyq.model.ids import PartitionId
 from flyq.model.returning_clients import ENOUGH_FRACTION, ReturningClients
 
 BUSY_REQUESTS: Final = 20
-"""A round opens with this many uncommitted requests. Fewer are spread over too many partitions to share a write, so
-waiting would save too little. Like the next number, it was chosen by benchmark."""
+"""A round opens with this many uncommitted requests. Fewer are usually spread over too many partitions to share a
+write, so waiting would save them little. This is an estimate; nothing depends on the exact number."""
 BUSY_PARTITION_REQUESTS: Final = 8
 """Fewer suffice in one partition, because all of them share one write and one push."""
 SLOW_DISK_REQUESTS: Final = 3

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from flyq.groups import offsets_log
 from flyq.groups.offset_records import decode_offset_record, encode_written
-from flyq.groups.offsets_log import PendingChanges, Step, batch_of, next_step, rebuilt_batches, without_logged
+from flyq.groups.offsets_log import PendingChanges, Step, batch_of, batches_to_append, next_step, rebuilt_batches
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.records import GroupsChanged, WrittenOffset
@@ -147,20 +147,21 @@ def merged(changes):
 
 
 @pytest.mark.parametrize(
-    ("end", "step", "logged"),
+    ("end", "step", "starts"),
     [
-        (9, Step.REBUILD, 0),
-        (10, Step.APPEND, 0),
-        (12, Step.APPEND, 2),
-        (13, Step.REBUILD, 0),
-        (15, Step.APPEND, 5),
-        (16, Step.SKIP, 0),
+        (9, Step.REBUILD, [10]),
+        (10, Step.APPEND, [10]),
+        (12, Step.APPEND, [12]),
+        (13, Step.REBUILD, [10]),
+        (14, Step.APPEND, [14, 16, 18, 20, 22]),
+        (24, Step.SKIP, [10]),
     ],
 )
-def test_a_log_that_has_some_of_the_joined_changes_gets_the_rest(end, step, logged) -> None:
-    [joined] = merged([change(10, 2), change(12, 3), change(15, 1)])
-    batch = without_logged(joined, end)
-    assert (next_step(batch, end), batch.base_offset, batch.written) == (step, 10 + logged, joined.written[logged:])
+def test_a_log_gets_the_changes_that_it_lacks_and_only_many_share_a_batch(end, step, starts) -> None:
+    [joined] = merged(change(base, 2) for base in range(10, 24, 2))
+    batches = list(batches_to_append(joined, end))
+    assert (next_step(batches[0], end), [batch.base_offset for batch in batches]) == (step, starts)
+    assert [written for batch in batches for written in batch.written] == joined.written[starts[0] - 10 :]
 
 
 def test_changes_of_different_partitions_are_not_merged() -> None:
