@@ -1,7 +1,8 @@
 """A broker's part in tiered storage: its background work, and its agreement with the others on one store (U1).
 
 A DESCRIBE_REMOTE_STORE request has the body `[marker]`. Its response is `[problem, disk_low]`. If `marker` is not null,
-`problem` says why the responder has no store, or cannot read the marker with that id. An empty id is not read.
+`problem` says why the responder has no store, or cannot read the marker with that id. An empty id is not read. If
+`marker` is null and the disk is low, the payload is the number of bytes that it needs freed, as a big-endian u64.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import secrets
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import msgspec
 
@@ -32,6 +33,7 @@ from flyq.model.errors import FlyqError, InvalidConfig, InvalidRequest, NotReady
 from flyq.model.messages.backup import Lineage
 from flyq.model.tiered_config import REMOTE_STORAGE
 from flyq.remote.checked_store import NO_STORE, CheckedStore
+from flyq.remote.eviction import STEP_BYTES
 from flyq.remote.marker import marker_error, write_marker
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
@@ -52,6 +54,11 @@ _ASK_AGAIN_SECONDS = 0.2
 _PROPOSE_SECONDS = 30.0
 _IF_LOST = "; if the store is lost for good, run `flyq admin store give-up`"
 _MarkerId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,32}\Z")]
+
+
+class _PeerStatus(NamedTuple):
+    problem: str
+    shortfall: int
 
 
 class TieredStorage:
@@ -111,7 +118,7 @@ class TieredStorage:
             return []
         if self.store.problem:
             return [f"the remote store is unavailable: {self.store.problem}{_IF_LOST}", *self.verifier.problems()]
-        found = [*self.verifier.problems(), *filter(None, [self.remover.problem])]
+        found = [*self.tiering.blocked_evictions(), *self.verifier.problems(), *filter(None, [self.remover.problem])]
         for failed, action in (
             (self.tiering.upload_problems(), "upload to"),
             (self.tiering.eviction_problems(), "free their disks, because they cannot read from"),
@@ -185,7 +192,7 @@ class TieredStorage:
         deadline = loop.time() + _ENABLE_SECONDS
         while broker not in self._image().fenced:
             try:
-                return (await self._ask(broker, store_id, _ENABLE_SECONDS + 1))[0]
+                return (await self._ask(broker, store_id, _ENABLE_SECONDS + 1)).problem
             except FlyqError as error:
                 if not error.retriable:
                     return error.message
@@ -194,14 +201,17 @@ class TieredStorage:
             await asyncio.sleep(_ASK_AGAIN_SECONDS)
         return ""
 
-    async def _ask(self, broker: int, store_id: str | None, timeout: float) -> tuple[str, bool]:
+    async def _ask(self, broker: int, store_id: str | None, timeout: float) -> _PeerStatus:
         calls = self._control_plane.calls
         assert calls is not None
-        body, _ = await calls.call(broker, Method.DESCRIBE_REMOTE_STORE, cbor.encode([store_id]), timeout=timeout)
+        request = cbor.encode([store_id])
+        body, payload = await calls.call(broker, Method.DESCRIBE_REMOTE_STORE, request, timeout=timeout)
         try:
-            return msgspec.convert(cbor.decode(body), tuple[str, bool])
+            problem, is_low = msgspec.convert(cbor.decode(body), tuple[str, bool])
         except msgspec.ValidationError as error:
             raise InvalidRequest(f"invalid description of a remote store: {error}") from None
+        shortfall = int.from_bytes(payload, "big") or STEP_BYTES  # earlier releases send no payload
+        return _PeerStatus(problem, shortfall if is_low else 0)
 
     async def _respond(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
         try:
@@ -209,7 +219,8 @@ class TieredStorage:
         except msgspec.ValidationError as error:
             raise InvalidRequest(f"invalid request for a remote store: {error}") from None
         problem = "" if store_id is None else await self._marker_problem(store_id)
-        return cbor.encode([problem, self._context.disk_low]), ()
+        shortfall = await self._context.measure_shortfall() if store_id is None and self._context.disk_low else 0
+        return cbor.encode([problem, shortfall > 0]), [shortfall.to_bytes(8, "big")] if shortfall else []
 
     # -- background work ----------------------------------------------------------------------------------
 
@@ -257,15 +268,17 @@ class TieredStorage:
     async def _watch_disks(self) -> None:
         """U6: only a leader evicts, so it must know that a follower's disk is low before that disk is full."""
 
-        async def is_low(broker: int) -> bool:
+        async def shortfall_of(broker: int) -> int:
+            if broker == self._broker_id:
+                return await self._context.measure_shortfall()
             with suppress(FlyqError):
-                return (await self._ask(broker, None, _DISK_INTERVAL_SECONDS))[1]
-            return False
+                return (await self._ask(broker, None, _DISK_INTERVAL_SECONDS)).shortfall
+            return 0
 
         while True:
-            brokers = sorted(self.tiering.followers - self._image().fenced)
-            lows = await asyncio.gather(*map(is_low, brokers))
-            self.tiering.low_disks = {broker for broker, low in zip(brokers, lows, strict=True) if low}
+            brokers = [self._broker_id, *(self.tiering.followers - self._image().fenced)] if self.tiering.led else []
+            sizes = await asyncio.gather(*map(shortfall_of, brokers))
+            await self.tiering.free_space({broker: size for broker, size in zip(brokers, sizes, strict=True) if size})
             if self._context.disk_low:
                 self._context.maintenance_requested.set()  # which unlinks the segments that a follower has evicted
             await asyncio.sleep(_DISK_INTERVAL_SECONDS)

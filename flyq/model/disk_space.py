@@ -20,6 +20,15 @@ def size_cap(disk_total: int) -> int:
     return max(2 * MIB, disk_total // 50)
 
 
+def shortfall(free: int, total: int) -> int:
+    """Return how many bytes a low disk needs freed.
+
+    They include 1% of the disk, so that it is not low again at once, and because a disk can also refuse writes although
+    it reports free space.
+    """
+    return max(0, int(LOW_SPACE_FRACTION * total) - free) + total // 100
+
+
 def min_reclaim_bytes(*, disk_full: bool) -> int:
     """Return the size of the smallest segment that is rolled early or rewritten to free space."""
     return MIN_RECLAIM_BYTES_WHEN_FULL if disk_full else MIN_RECLAIM_BYTES

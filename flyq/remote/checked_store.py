@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import secrets
+from collections.abc import Callable, Iterable
 
 from flyq.host.filesystem import Buffer
 from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
 from flyq.model.remote_description import description_names
-from flyq.model.remote_log import object_end
+from flyq.model.remote_log import RemoteObject, object_end, object_name
+from flyq.remote.eviction import StoreStatus
 from flyq.remote.marker import MarkerLost, marker_error
 
 NO_STORE = "this broker has no storage.remote_url"
@@ -20,7 +22,7 @@ OUTAGE_SECONDS = 2.0
 _REMOVALS_AT_ONCE = 8
 
 
-def deleted_objects(prefix: str, names: Sequence[str], start: int | None) -> list[str]:
+def deleted_objects(prefix: str, names: Iterable[str], start: int | None) -> list[str]:
     """Return the objects that end at or below `start`, or all if that is None. Other files stay."""
     ends = ((name, object_end(prefix, name)) for name in names)
     return [name for name, end in ends if end is not None and (start is None or end <= start)]
@@ -31,7 +33,7 @@ class CheckedStore:
 
     Attributes:
         problem: Why the last check of the marker failed, or an empty string.
-        is_out: Whether the checks keep failing, and none of them has found that the store lacks the marker (U15).
+        is_unreachable: Whether the checks keep failing, and none has found that the store lacks the marker (U15).
     """
 
     def __init__(self, store: ObjectStore | None, store_id: Callable[[], str]) -> None:
@@ -42,14 +44,20 @@ class CheckedStore:
         self._outage_at: float | None = None
         """While checks fail, the time from which that counts as an outage."""
         self.problem = ""
-        self.is_out = False
+        self.is_unreachable = False
+
+    @property
+    def status(self) -> StoreStatus:
+        if self.is_unreachable:
+            return StoreStatus.UNREACHABLE
+        return StoreStatus.FAILING if self.problem else StoreStatus.AVAILABLE
 
     async def check(self, max_age: float = _CHECK_VALID_SECONDS) -> ObjectStore:
         """Check the marker, or repeat the result of a request that was sent at most `max_age` seconds ago."""
         loop = asyncio.get_running_loop()
         oldest = loop.time() - max_age
         if self._store is None:
-            self.problem, self.is_out = NO_STORE, True
+            self.problem, self.is_unreachable = NO_STORE, True
             raise StoreUnavailable(NO_STORE)
         if self._checked_at <= oldest:
             async with self._lock:
@@ -67,7 +75,8 @@ class CheckedStore:
             self._outage_at = float("inf")
         elif self._outage_at is None:
             self._outage_at = sent_at + OUTAGE_SECONDS
-        self.problem, self.is_out = str(error or ""), self._outage_at is not None and now >= self._outage_at
+        self.problem = str(error or "")
+        self.is_unreachable = self._outage_at is not None and now >= self._outage_at
         self._checked_at = now if error else sent_at  # those who have waited for a timeout need not wait for another
 
     def forget(self) -> None:
@@ -78,6 +87,11 @@ class CheckedStore:
         """Store an object durably. The second check notices a mount that was lost after the first."""
         await (await self.check()).put(name, data)
         await self.check(0)
+
+    async def replace(self, prefix: str, row: RemoteObject, data: Buffer) -> None:
+        """U18: store a recorded object again. What a crash leaves is named like an orphan, so that U9 removes it."""
+        orphan = row._replace(token=secrets.randbits(63))
+        await (await self.check(0)).replace(object_name(prefix, row), data, object_name(prefix, orphan))
 
     async def remove_deleted(self, prefix: str, start: int | None) -> None:
         """Remove the `deleted_objects` under `prefix`, and its descriptions too if `start` is None.

@@ -38,6 +38,7 @@ class Findings:
 
     Attributes:
         listed: The faults that the latest listing has shown.
+        listed_lost: The rows of its missing and damaged objects that have records on the disks.
         beyond_end: The tokens of its objects beyond the log's end. They stay reported when the log grows.
         damaged: The rows of the objects that were read and found damaged.
         suspected: Those whose last read found them missing or damaged, even if that could not be confirmed.
@@ -46,9 +47,20 @@ class Findings:
     def __init__(self, prefix: str) -> None:
         self.prefix = prefix
         self.listed: list[RemoteFault] = []
+        self.listed_lost: set[RemoteObject] = set()
         self.beyond_end: set[int] = set()
         self.damaged: set[RemoteObject] = set()
         self.suspected: set[RemoteObject] = set()
+
+    def is_listed_as_lost(self, row: RemoteObject) -> bool:
+        return any(
+            fault.kind != BEYOND_END and fault.from_offset <= row.base < fault.to_offset for fault in self.listed
+        )
+
+    def forget(self, row: RemoteObject) -> None:
+        """Note that an object is intact or deleted. `listed` changes only with the next listing."""
+        for rows in (self.listed_lost, self.damaged, self.suspected):
+            rows.discard(row)
 
     def faults(self, log: RemoteLog | None, url: str) -> list[RemoteFault]:
         """Return the faults that concern `log` as it is now, without deleted offsets."""

@@ -1,4 +1,4 @@
-"""Decides what the leader of a tiered partition uploads, evicts and deletes (U4, U6, U7, U12, U15). No I/O.
+"""Decides what the leader of a tiered partition uploads and deletes (U4, U7, U12). No I/O.
 
 To *evict* is to raise the local start, which is the start of the leader's own log. To *delete* is to raise the start of
 the remote log. Only an upload may be planned for the expected result of a command, instead of the applied `remote`.
@@ -6,15 +6,13 @@ the remote log. Only an upload may be planned for the expected result of a comma
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from itertools import islice, takewhile
-from operator import attrgetter
 from typing import NamedTuple, Protocol
 
 from flyq.model.disk_space import MIN_RECLAIM_BYTES, MIN_RECLAIM_BYTES_WHEN_FULL
 from flyq.model.limits import MIB
-from flyq.model.remote_log import RemoteLog, RemoteObject
+from flyq.model.remote_log import RemoteLog
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
 from flyq.storage.segment.epochs import LeaderEpochCache
@@ -26,8 +24,6 @@ _MAX_DELETED_PER_STEP = 4096
 _SMALL_UPLOAD_INTERVAL_MS = 60_000
 """Bounds the number of small objects while a disk stays low."""
 _MAX_EXPIRY_DELAY_MS = 60_000
-STEP_OBJECTS, STEP_BYTES = 256, 64 * MIB
-"""An eviction ends with the segment in which its objects reach either number, so that their confirmation is recent."""
 
 
 class LocalLog(Protocol):
@@ -111,10 +107,8 @@ def _deletable_parts(tiers: Tiers) -> Iterator[tuple[int, int, int]]:
         yield segment.next_offset, segment.size if segment.base_offset >= tiers.remote.end else 0, segment.max_timestamp
 
 
-def eviction_due(tiers: Tiers) -> int:
-    """Return the offset below which the local limits, or a low disk, want the records evicted."""
-    if tiers.disk_low:
-        return tiers.high_watermark
+def local_limit_offset(tiers: Tiers) -> int:
+    """U6: return the offset below which `local.retention.*` wants the records evicted."""
     config, due, remaining = tiers.config, 0, sum(segment.size for segment in tiers.segments)
     for segment in deletable(tiers.segments, tiers.high_watermark):
         remaining -= segment.size
@@ -123,50 +117,6 @@ def eviction_due(tiers: Tiers) -> int:
             break
         due = segment.next_offset
     return due
-
-
-def local_start(tiers: Tiers, *, is_uploading: bool) -> int:
-    """U6: return how far to evict."""
-    target = min(eviction_due(tiers), tiers.remote.end)
-    if is_uploading and not tiers.disk_low:  # the rest of the segment will follow, which saves trimming it (S7)
-        return max((segment.base_offset for segment in tiers.segments if segment.base_offset <= target), default=0)
-    return target
-
-
-def eviction_step(
-    tiers: Tiers, start: int, target: int, lost: Sequence[tuple[int, int]], holes_from: int | None = None
-) -> tuple[int, list[RemoteObject]]:
-    """U15: return how far to raise the local start towards `target` next, and the objects to confirm first.
-
-    `lost` has the first and next offsets of missing and damaged objects. The log has no records from `holes_from` on.
-    """
-    rows, size = list[RemoteObject](), 0
-    for row in tiers.remote.objects(start):
-        if row.base >= target or (holes_from is not None and max(row.base, start) >= holes_from):
-            break
-        if row.missing or any(first < row.end and row.base < end for first, end in lost):
-            return row.base, rows
-        rows.append(row)
-        size += row.size
-        if len(rows) >= STEP_OBJECTS or size >= STEP_BYTES:
-            position = bisect_left(tiers.segments, row.end, key=attrgetter("next_offset"))
-            target = min(target, tiers.segments[position].next_offset)
-    return target, rows
-
-
-class Eviction(NamedTuple):
-    """Raises the local start to `offset`, once the store has confirmed `rows` below `prefix` (U15).
-
-    Attributes:
-        inherited: The rows of objects that an earlier leader has uploaded. It may have found them damaged.
-        is_urgent: Whether clients are, or soon will be, refused until then.
-    """
-
-    prefix: str
-    offset: int
-    rows: Sequence[RemoteObject]
-    inherited: Sequence[RemoteObject]
-    is_urgent: bool
 
 
 def _smallest_remainder(tiers: Tiers) -> int:
@@ -211,7 +161,7 @@ class UploadPlanner:
 
     def next_upload(self, tiers: Tiers) -> Upload | None:
         max_bytes = min_bytes = min(OBJECT_BYTES, segment_limit(tiers.config))
-        if eviction_due(tiers) > tiers.remote.end:
+        if tiers.disk_low or local_limit_offset(tiers) > tiers.remote.end:
             min_bytes = min(min_bytes, _smallest_remainder(tiers))
         unsent, is_measured = tiers.unsent, self._is_measured(tiers)
         size = sum(segment.size for segment in unsent) - (self._uploaded_bytes if is_measured else 0)

@@ -176,6 +176,12 @@ class RemoteReader:
         """Return the rows of the objects below `prefix` in which reads have found damage."""
         return [item.row for item, _ in self._damage if item.prefix == prefix]
 
+    def forget_damage(self, prefix: str, row: RemoteObject) -> None:
+        """Note that an object has been found intact."""
+        for item, position in list(self._damage):
+            if (item.prefix, item.row) == (prefix, row):
+                del self._damage[item, position]
+
     def _entry_at(self, source: Source, offset: int) -> tuple[_Object, BlockEntry] | Download[Any]:
         row = source.log.object_at(offset)
         assert row is not None

@@ -11,6 +11,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
+from flyq.model.disk_space import shortfall
 from flyq.model.errors import FlyqError, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.remote.reader import RemoteReader
@@ -125,6 +126,15 @@ class ReplicaContext:
     def disk_low(self) -> bool:
         """Whether space is so short that deleted records must be removed without delay (S7)."""
         return self.disk_reserve is not None and (self.disk_reserve.full or self.disk_reserve.low)
+
+    async def measure_shortfall(self) -> int:
+        """Measure the free space. Return how many bytes must be freed, which is positive only if the disk is low."""
+        needed = 0
+        if self.disk_reserve is not None:
+            with contextlib.suppress(OSError):
+                usage = await self.run(self.disk_reserve.refresh)
+                needed = shortfall(usage.free, usage.total)
+        return max(needed, 1) if self.disk_low else 0
 
     async def recheck_disk(self) -> str:
         """Like `disk_full`, but measure the free space again if the disk was last seen full."""

@@ -124,9 +124,9 @@ async def test_service_recovers_while_a_disk_stays_slow(tmp_path: Path) -> None:
 
 
 @pytest.mark.heavy
-async def test_tiered_topics_and_transactions_survive_an_outage_of_the_store(tmp_path: Path) -> None:
-    kinds = ["kill-one", "store-outage"]
-    plan = Plan(SEED, kinds, steps=2, workloads=["exact", "native-run"], tuning=Tuning({"tiered"}))
+async def test_tiered_topics_and_transactions_survive_faults_of_the_store(tmp_path: Path) -> None:
+    kinds = ["kill-one", "lost-objects", "store-outage"]
+    plan = Plan(SEED, kinds, steps=3, workloads=["exact", "native-run"], tuning=Tuning({"tiered"}))
     outcome = await campaign(tmp_path / "cluster", plan, privileged=False)
     assert not outcome.violations
     assert sorted(outcome.faults) == kinds

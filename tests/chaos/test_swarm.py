@@ -71,7 +71,7 @@ def test_tiered_topics_and_store_outages_come_together(mode):
     for name in ON_REQUEST:
         drawn = features(mode, 1, forced=[name])
         assert drawn >= ON_REQUEST and "damaged-segment" not in drawn
-    assert features(mode, 1, forced=["tiered"], excluded=["store-outage"]) & ON_REQUEST == {"tiered"}
+    assert features(mode, 1, forced=["tiered"], excluded=["store-outage"]) & ON_REQUEST == {"tiered", "lost-objects"}
 
 
 def test_a_part_of_the_draw_can_be_replaced():

@@ -80,6 +80,53 @@ async def test_a_store_is_verified_during_and_after_a_rolling_upgrade(release, t
         assert not any(" object(s) of " in node.log.read_text() for node in cluster.nodes.values())
 
 
+@pytest.mark.heavy
+@on_releases("0.10.0")
+async def test_lost_objects_are_repaired_across_a_rolling_upgrade_and_a_rollback(release, tmp_path):
+    (store := tmp_path / "store").mkdir()
+    async with deploy(release, tmp_path / "brokers", "cluster") as cluster:
+        for node in cluster.nodes.values():
+            with (node.directory / "flyq.toml").open("a") as file:
+                file.write(f'\n[storage]\nremote_url = "{store}"\nhousekeeping_interval_ms = 200\n')
+        client, configs = await cluster.client(), {"segment.bytes": 4096, "retention.ms": -1}
+        await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": configs}})
+        await replace(cluster, release, *cluster.nodes.values())
+        await client.admin.alter_configs("orders", {"remote.storage.enable": True})
+        written = 0
+
+        async def grow(*, evict):
+            nonlocal written
+            first, written = written, written + 6
+
+            async def is_done():
+                logs = [it.log for it in await client.admin.describe_logs(["orders"])]
+                return all((log.local_start_offset if evict else log.remote_end_offset) > first + 3 for log in logs)
+
+            await client.admin.alter_configs("orders", {"local.retention.bytes": 0 if evict else -2})
+            await produce(client, range(first, written))
+            await until(is_done, "the eviction" if evict else "the uploads")
+
+        await grow(evict=False)
+        originals = {path: path.read_bytes() for path in sorted(store.glob("*/*/*/0*"))[:2]}
+        missing, truncated = originals
+        missing.unlink()
+        truncated.write_bytes(originals[truncated][:100])
+        for node in cluster.nodes.values():
+            await replace(cluster, CURRENT, node)
+            await grow(evict=False)
+        await until(lambda: missing.exists() and truncated.stat().st_size > 100, "the repair")
+        assert {path: path.read_bytes() for path in originals} == originals
+
+        for node in cluster.nodes.values():
+            await grow(evict=True)
+            await replace(cluster, release, node)
+        await grow(evict=True)
+        states = await client.admin.describe_partitions(["orders"])
+        [check] = await client.admin.verify_remote_store(states, contents=True)
+        assert check.error is None and not check.faults
+        assert [record.offset for record in (await contents(client))[2]] == list(range(written))
+
+
 @on_releases("0.9.0")
 async def test_a_released_store_is_restored_and_its_broker_ignores_descriptions(release, tmp_path):
     (store := tmp_path / "store").mkdir()

@@ -50,6 +50,9 @@ class BucketBackend:
         with _translated_errors():
             await obstore.put_async(await self._connected(), name, data, use_multipart=False)
 
+    async def replace(self, name: str, data: Buffer, temporary_name: str) -> None:
+        await self.put(name, data)  # which is atomic in a bucket
+
     async def get(self, name: str, position: int, length: int) -> Buffer:
         with _translated_errors():
             store = await self._connected()
@@ -65,11 +68,11 @@ class BucketBackend:
         with contextlib.suppress(FileNotFoundError), _translated_errors():
             await obstore.delete_async(await self._connected(), name)
 
-    async def pages(self, prefix: str) -> AsyncIterator[list[str]]:
+    async def pages(self, prefix: str) -> AsyncIterator[dict[str, int]]:
         with _translated_errors():
             stream = obstore.list(await self._connected(), prefix, chunk_size=_PAGE_NAMES)
             async for page in stream:
-                yield [meta["path"] for meta in page if meta["path"].rpartition("/")[0] == prefix]
+                yield {meta["path"]: meta["size"] for meta in page if meta["path"].rpartition("/")[0] == prefix}
 
     def close(self) -> None:
         self._store = None

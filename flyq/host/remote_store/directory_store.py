@@ -35,16 +35,19 @@ class DirectoryBackend:
     async def put(self, name: str, data: Buffer) -> None:
         await self._run(self._put, name, data)
 
+    async def replace(self, name: str, data: Buffer, temporary_name: str) -> None:
+        await self._run(self._replace, name, data, temporary_name)
+
     async def get(self, name: str, position: int, length: int) -> Buffer:
         return await self._run(self._get, name, position, length)
 
     async def remove(self, name: str) -> None:
         await self._run(self._remove, name)
 
-    async def pages(self, prefix: str) -> AsyncIterator[list[str]]:
+    async def pages(self, prefix: str) -> AsyncIterator[dict[str, int]]:
         names = await self._run(self._list, prefix)
-        for start in range(0, len(names), _PAGE_NAMES):
-            yield names[start : start + _PAGE_NAMES]
+        for start in range(0, len(names), _PAGE_NAMES):  # on a network file system, each size can cost a request
+            yield await self._run(self._sizes, names[start : start + _PAGE_NAMES])
 
     def close(self) -> None:
         self._executor.shutdown()
@@ -81,6 +84,15 @@ class DirectoryBackend:
         for directory in directories:  # the process that created one may not have synced it yet
             self._fs.sync_dir(directory)
 
+    def _replace(self, name: str, data: Buffer, temporary_name: str) -> None:
+        self._put(temporary_name, data)
+        try:
+            self._fs.rename(f"{self._root}/{temporary_name}", f"{self._root}/{name}")
+        except OSError:
+            self._fs.unlink(f"{self._root}/{temporary_name}")
+            raise
+        self._fs.sync_dir(self._directories(name)[-1])
+
     def _get(self, name: str, position: int, length: int) -> Buffer:
         with contextlib.closing(self._fs.open_read(f"{self._root}/{name}")) as file:
             return file.pread(length, position)
@@ -99,3 +111,10 @@ class DirectoryBackend:
         except FileNotFoundError:
             os.stat(self._root)
             return []
+
+    def _sizes(self, names: list[str]) -> dict[str, int]:
+        sizes = {}
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):  # it was removed after the listing
+                sizes[name] = os.path.getsize(f"{self._root}/{name}")
+        return sizes

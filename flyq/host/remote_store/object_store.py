@@ -34,11 +34,13 @@ class Backend(Protocol):
 
     async def put(self, name: str, data: Buffer) -> None: ...
 
+    async def replace(self, name: str, data: Buffer, temporary_name: str) -> None: ...
+
     async def get(self, name: str, position: int, length: int) -> Buffer: ...
 
     async def remove(self, name: str) -> None: ...
 
-    def pages(self, prefix: str) -> AsyncIterator[list[str]]: ...
+    def pages(self, prefix: str) -> AsyncIterator[dict[str, int]]: ...
 
     def close(self) -> None: ...
 
@@ -92,6 +94,13 @@ class ObjectStore:
         """Store an object durably. A failure can leave a part of it, so each attempt needs a new name."""
         await self._request("put", name, lambda: self._backend.put(name, data), len(data))
 
+    async def replace(self, name: str, data: Buffer, temporary_name: str) -> None:
+        """Store an object durably and atomically, so that a failure leaves any earlier object of that name.
+
+        A failure can also leave a part of the data as `temporary_name`, which must be in the same directory.
+        """
+        await self._request("put", name, lambda: self._backend.replace(name, data, temporary_name), len(data))
+
     async def get(self, name: str, position: int, length: int) -> Buffer:
         """Read `length` bytes, or fewer if the object ends earlier.
 
@@ -103,8 +112,8 @@ class ObjectStore:
         """Remove an object, if it exists."""
         await self._request("remove", name, lambda: self._backend.remove(name))
 
-    async def pages(self, prefix: str) -> AsyncIterator[list[str]]:
-        """Yield the full names of the objects directly below `prefix`, which has no final slash, in any order."""
+    async def pages(self, prefix: str) -> AsyncIterator[dict[str, int]]:
+        """Yield the sizes of the objects directly below `prefix`, which has no final slash, by their full names."""
         pages = self._backend.pages(prefix)
         while (page := await self._request("list", prefix, lambda: anext(pages, None))) is not None:
             yield page

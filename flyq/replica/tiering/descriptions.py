@@ -27,7 +27,7 @@ from flyq.remote.checked_store import CheckedStore
 
 _log = logging.getLogger("flyq.remote")
 
-_ROUND_SECONDS = 1.0
+_POLL_SECONDS = 1.0
 _RETRY_SECONDS = 8.0
 _LOGS_AT_ONCE = 8
 """They share a check of the marker, which would otherwise delay the checks of uploads."""
@@ -56,12 +56,12 @@ class Describer:
         """Run until cancelled. `led` returns the tiered partitions that this broker leads."""
         problem = ""
         while True:
-            await asyncio.sleep(_RETRY_SECONDS if problem else _ROUND_SECONDS)
-            had_problem, problem = problem, await self._round(led())
+            await asyncio.sleep(_RETRY_SECONDS if problem else _POLL_SECONDS)
+            had_problem, problem = problem, await self._poll(led())
             if problem and not had_problem and not self._store.problem:
                 _log.warning("a topic's description cannot be written to the remote store: %s", problem)
 
-    async def _round(self, led: Collection[PartitionId]) -> str:
+    async def _poll(self, led: Collection[PartitionId]) -> str:
         """Return the first problem, if any."""
         due, problems = await self._due(led), list[str]()
         with suppress(StoreUnavailable):  # which the check has reported

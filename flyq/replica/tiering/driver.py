@@ -1,7 +1,7 @@
-"""Uploads, evicts and deletes the records of the tiered partitions that this broker leads (U2 to U7, U12, U15).
+"""Uploads, evicts and deletes the records of the tiered partitions that this broker leads (U2 to U7, U12, U15, U18).
 
-Each partition has a task for its commands, one for its evictions and one for its uploads, so retention never waits for
-the store. The last reads the next object while earlier ones are sent, and records them in order.
+A partition has separate tasks for its commands, evictions, repairs and uploads, so retention never waits for the
+store. The last reads the next object while earlier ones are sent, and records them in order.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack
 from typing import Any, NamedTuple, TypeVar
 
@@ -33,20 +33,21 @@ from flyq.model.remote_log import RemoteObject, object_name
 from flyq.model.tiered_config import is_tiered
 from flyq.records.object_format import EncodedObject
 from flyq.remote.checked_store import CheckedStore
-from flyq.remote.planner import Eviction, would_reuse_offsets
+from flyq.remote.eviction import Eviction, share_shortfalls
+from flyq.remote.planner import would_reuse_offsets
 from flyq.remote.upload import TooLittle
 from flyq.replica.context import ReplicaContext
 from flyq.replica.directory import PartitionDirectory
 from flyq.replica.driver import ReplicationDriver
 from flyq.replica.partition import Partition
-from flyq.replica.tiering.leader import TieredLeader
+from flyq.replica.tiering.leader import RepairJob, TieredLeader
 from flyq.replica.tiering.verification import Verifier
 
 _log = logging.getLogger("flyq.remote")
 
 T = TypeVar("T")
 
-ROUND_SECONDS = 0.25
+POLL_SECONDS = 0.25
 _BUSY_VISIT_SECONDS = 1.0
 """The interval between decisions for a partition whose only change is new records."""
 _UPLOADS_AT_ONCE = 3
@@ -58,7 +59,7 @@ _RESTORE_WAIT_SECONDS = 5.0
 _FAILURES_TO_REPORT = 3
 
 
-class _Led:
+class _LedPartition:
     """A partition in one leader epoch."""
 
     def __init__(self, partition: Partition, leader: TieredLeader) -> None:
@@ -70,8 +71,8 @@ class _Led:
         self.eviction: asyncio.Task[None] | None = None
         self.eviction_failures = 0
         self.eviction_problem = ""
-        self.intact: set[RemoteObject] = set()
-        """See `Comparison.confirm_objects`."""
+        self.repair: asyncio.Task[None] | None = None
+        self.repair_problem = ""
         self.seen: tuple[object, ...] = ()
         self.seen_watermark = -1
         self.visited_at = float("-inf")
@@ -92,9 +93,6 @@ class Tiering:
 
     `propose` returns once this broker has applied the command, or raises `FlyqError`. `on_abandoned` is called with the
     prefix of a remote log that was retired during an upload. `idle_seconds` is the interval between retention checks.
-
-    Attributes:
-        low_disks: The other brokers whose disks are low (S7). The broker keeps it current for `followers`.
     """
 
     def __init__(
@@ -117,13 +115,13 @@ class Tiering:
         self._idle_seconds = idle_seconds
         self._verifier = verifier
         self._topics: Mapping[int, TopicState] | None = None
-        self._led: dict[PartitionId, _Led] = {}
+        self._led: dict[PartitionId, _LedPartition] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._uploads, self._commands = asyncio.Semaphore(_UPLOADS_AT_ONCE), asyncio.Semaphore(_COMMANDS_AT_ONCE)
         self.led: list[PartitionId] = []
         """The tiered partitions that the metadata assigns to this broker as their leader."""
         self.followers: set[int] = set()
-        self.low_disks: Collection[int] = ()
+        self._shortfalls: Mapping[int, int] = {}
 
     # -- state for monitoring and restores ----------------------------------------------------------------
 
@@ -133,8 +131,23 @@ class Tiering:
         return led.leader.backlog_bytes(self._driver.now()) if led is not None and led.leader.is_current else 0
 
     def upload_problems(self) -> dict[PartitionId, str]:
-        """Return the reason for each led partition whose last upload failed."""
-        return {key: led.problem for key, led in self._led.items() if led.problem and led.leader.is_current}
+        """Return the reason for each led partition whose last upload or repair failed."""
+        current = (led for led in self._led.values() if led.leader.is_current)
+        return {led.partition.id: problem for led in current if (problem := led.problem or led.repair_problem)}
+
+    def blocked_evictions(self) -> list[str]:
+        """U18: describe each led partition whose evictions stop at a lost object, until an operator acts."""
+        found = []
+        for key, led in self._led.items():
+            lost = self._verifier.lost_objects(key)
+            if lost and (row := led.leader.blocking_object(lost)) is not None:
+                found.append(
+                    f"{led} cannot free its disks, because the object of offsets {row.base} to {row.end - 1} is lost "
+                    "and cannot be rebuilt from them; if you cannot put it back, `flyq admin partitions delete-records "
+                    f"{led.partition.topic} -p {key.partition} --before {row.end}` lets eviction continue, but gives "
+                    f"up all records from offset {led.partition.log_start_offset} to {row.end - 1}, also intact ones"
+                )
+        return found
 
     def eviction_problems(self) -> dict[PartitionId, str]:
         """Return the reason for each led partition whose objects repeatedly could not be confirmed (U15)."""
@@ -145,6 +158,8 @@ class Tiering:
         """Delay a restore's write while a replica's disk is low and uploads or evictions are due. Raises `NotReady`."""
         partition = self._partitions.get(partition_id)
         if self._is_disk_low(partition) and (led := self._current(partition)) is not None:
+            # A restore can fill a disk between two measurements, and its source still has the records.
+            led.leader.low_disk_offset = partition.high_watermark
             self._visit(led)
             if led.upload is not None:
                 await asyncio.wait((led.upload,), timeout=_RESTORE_WAIT_SECONDS)
@@ -185,12 +200,12 @@ class Tiering:
             partition.watchers.changed()
         return max(offset, remote.start)
 
-    # -- rounds -------------------------------------------------------------------------------------------
+    # -- polling ------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Run until cancelled. Then call `stop`."""
         while True:
-            await asyncio.sleep(ROUND_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
             self._find_led()
             async for key in Paced(self.led):
                 partition = self._partitions.online.get(key)
@@ -211,25 +226,25 @@ class Tiering:
             self.followers = {broker for state in states for broker in state.replicas} - {me}
             self._led = {key: self._led[key] for key in self.led if key in self._led}
 
-    def _current(self, partition: Partition) -> _Led | None:
+    def _current(self, partition: Partition) -> _LedPartition | None:
         led = self._led.get(partition.id)
         if led is not None and led.leader.is_current:
             return led
         if not partition.leads or not partition.config.tiered:
             return None
-        led = _Led(partition, TieredLeader(self._driver.engine, partition.replica, secrets.randbits))
+        led = _LedPartition(partition, TieredLeader(self._driver.engine, partition.replica, secrets.randbits))
         self._led[partition.id] = led
         return led
 
     def _is_disk_low(self, partition: Partition) -> bool:
-        return self._context.disk_low or any(broker in self.low_disks for broker in partition.replica.state.replicas)
+        return self._context.disk_low or not self._shortfalls.keys().isdisjoint(partition.replica.state.replicas)
 
-    def _is_due(self, led: _Led) -> bool:
-        """A decision visits every segment, which would be wasted on most partitions in most rounds."""
+    def _is_due(self, led: _LedPartition) -> bool:
+        """A decision visits every segment, which would be wasted on most partitions in most polls."""
         partition, remote = led.partition, led.leader.remote
         elapsed, is_low = self._context.clock.monotonic() - led.visited_at, self._is_disk_low(partition)
-        store = bool(self._store.problem), self._store.is_out, self._verifier.lost_ranges(partition.id)
-        seen = remote and (remote.start, remote.end), partition.config, is_low, store
+        store = self._store.status, self._verifier.lost_objects(partition.id)
+        seen = remote and (remote.start, remote.end), partition.config, is_low, led.leader.low_disk_offset, store
         has_grown = partition.last_stable_offset != led.seen_watermark
         is_settled = remote is not None and not would_reuse_offsets(partition.log, remote)
         pause = self._idle_seconds if not has_grown else 0 if is_low else min(_BUSY_VISIT_SECONDS, self._idle_seconds)
@@ -238,7 +253,7 @@ class Tiering:
         led.seen, led.seen_watermark = seen, partition.last_stable_offset
         return True
 
-    def _visit(self, led: _Led) -> None:
+    def _visit(self, led: _LedPartition) -> None:
         now, is_low = self._driver.now(), self._is_disk_low(led.partition)
         led.visited_at = now.seconds
         try:
@@ -250,17 +265,21 @@ class Tiering:
         self._unlink_if_low(led)
         if command is not None and led.command is None:
             led.command = self._start(led, self._commit(led, command))
-        if led.eviction is None and self._next_eviction(led) is not None:
+        if led.eviction is None and self._next_eviction(led).reason.evicts:
             led.eviction = self._start(led, self._evict_all(led))
+        if led.repair is None and self._next_repair(led) is not None:
+            led.repair = self._start(led, self._repair_all(led))
         if led.upload is None and led.leader.next_upload(now, is_low) is not None:
             led.upload = self._start(led, self._upload_all(led))
 
-    def _start(self, led: _Led, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _start(self, led: _LedPartition, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         def done(task: asyncio.Task[None]) -> None:
             if led.command is task:
                 led.command = None
             elif led.eviction is task:
                 led.eviction, led.seen = None, ()  # more may have become due
+            elif led.repair is task:
+                led.repair = None
             else:
                 led.upload = None
             if not task.cancelled() and (error := task.exception()) is not None:
@@ -279,8 +298,8 @@ class Tiering:
 
     # -- commands -----------------------------------------------------------------------------------------
 
-    async def _commit(self, led: _Led, command: Command) -> None:
-        """Propose a command once. If it fails, a later round decides again."""
+    async def _commit(self, led: _LedPartition, command: Command) -> None:
+        """Propose a command once. If it fails, a later poll decides again."""
         config, notify, report = led.partition.config, self._context.before_retention, None
         async with self._commands:
             if isinstance(command, RaiseRemoteStart) and notify is not None:
@@ -302,56 +321,104 @@ class Tiering:
 
     # -- evictions ----------------------------------------------------------------------------------------
 
-    def _next_eviction(self, led: _Led) -> Eviction | None:
-        """Return the eviction that is due, unless it must wait for the store."""
-        lost = self._verifier.lost_ranges(led.partition.id)
-        due = led.leader.next_eviction(self._driver.now(), self._is_disk_low(led.partition), lost)
-        if due is None or (self._store.problem and due.rows and not (due.is_urgent and self._store.is_out)):
-            led.eviction_failures, led.eviction_problem = 0, ""
-            return None
-        return due
+    async def free_space(self, shortfalls: Mapping[int, int]) -> None:
+        """U6: select what to evict for low disks. `shortfalls` has the bytes that each such broker has just lacked."""
+        self._shortfalls = shortfalls
+        # A partition whose evictions fail keeps trying, but others must free the space meanwhile.
+        partitions = {key: led for key, led in self._led.items() if not (shortfalls and led.eviction_failures)}
+        now = self._driver.now()
+        logs = [
+            led.leader.evictable(now, self._verifier.lost_objects(key))
+            async for key, led in Paced(partitions.items() if shortfalls else ())
+        ]
+        offsets = share_shortfalls(shortfalls, logs)
+        for key, led in partitions.items():
+            led.leader.low_disk_offset = offsets.get(key, 0)
 
-    async def _evict_all(self, led: _Led) -> None:
-        while (due := self._next_eviction(led)) is not None:
+    def _next_eviction(self, led: _LedPartition) -> Eviction:
+        lost = self._verifier.lost_objects(led.partition.id)
+        return led.leader.next_eviction(self._driver.now(), self._is_disk_low(led.partition), self._store.status, lost)
+
+    async def _evict_all(self, led: _LedPartition) -> None:
+        while (due := self._next_eviction(led)).reason.evicts:
             try:
-                if not await self._confirm(led, due):
-                    await asyncio.sleep(ROUND_SECONDS)
+                if due.rows and not await self._confirm(led, due):
+                    await asyncio.sleep(POLL_SECONDS)
                     continue
             except (StoreUnavailable, FlyqError) as error:
-                led.eviction_failures, led.eviction_problem = led.eviction_failures + 1, str(error)
+                led.eviction_failures += 1
+                led.eviction_problem = str(error)
                 await asyncio.sleep(_CONFIRM_AGAIN_SECONDS)
                 continue
             led.eviction_failures, led.eviction_problem = 0, ""
-            lost = self._verifier.lost_ranges(led.partition.id)
-            led.leader.evict(due, self._driver.now(), self._is_disk_low(led.partition), lost)
+            led.leader.evict(due, self._next_eviction(led), self._driver.now())
             self._driver.execute_outputs()
             await self._driver.runner.idle(led.partition.id)
             self._unlink_if_low(led)
+        led.eviction_failures, led.eviction_problem = 0, ""
 
-    async def _confirm(self, led: _Led, due: Eviction) -> bool:
-        """Return false once the leader has changed or the store is out.
+    async def _confirm(self, led: _LedPartition, due: Eviction) -> bool:
+        """Return false once the leader has changed or the store is unreachable.
 
         The remaining reads would delay other partitions, and in an outage each would wait for its deadline.
         """
-        confirmation = self._spawn(self._verifier.confirm(led.partition.id, due, led.intact))
+        confirmation = self._spawn(self._verifier.confirm(led.partition.id, due.prefix, due.rows))
         try:
             while not (await asyncio.wait((confirmation,), timeout=_CONFIRM_AGAIN_SECONDS))[0]:
-                if not led.leader.is_current or self._store.is_out:
+                if not led.leader.is_current or self._store.is_unreachable:
                     return False
             return confirmation.result()
         finally:
             confirmation.cancel()
             await asyncio.gather(confirmation, return_exceptions=True)
 
-    def _unlink_if_low(self, led: _Led) -> None:
+    def _unlink_if_low(self, led: _LedPartition) -> None:
         if self._is_disk_low(led.partition) and led.partition.log.has_deleted_segments:
             self._context.maintenance_requested.set()  # which unlinks them
 
+    # -- repairs ------------------------------------------------------------------------------------------
+
+    def _next_repair(self, led: _LedPartition) -> RepairJob | None:
+        lost = self._verifier.lost_objects(led.partition.id)
+        return led.leader.next_repair(lost) if lost else None
+
+    async def _repair_all(self, led: _LedPartition) -> None:
+        pause = POLL_SECONDS
+        while (job := self._next_repair(led)) is not None:
+            try:
+                await self._repair(led, job)
+                led.repair_problem, pause = "", POLL_SECONDS
+            except (StoreUnavailable, FlyqError) as error:
+                led.repair_problem = self._upload_problem(led, error)
+                await asyncio.sleep(pause := min(2 * pause, _MAX_RETRY_SECONDS))
+        led.repair_problem = ""
+
+    async def _repair(self, led: _LedPartition, job: RepairJob) -> None:
+        """U18. It writes the same bytes under the same name, so it does no harm if it takes effect late."""
+        if await self._verifier.is_intact(led.partition.id, job.prefix, job.row):
+            return
+        async with self._uploads:
+            rebuilt = await self._context.run_maintenance(job.read)
+            if rebuilt is None:
+                led.leader.not_rebuildable.add(job.row)
+                return
+            try:
+                await self._store.replace(job.prefix, job.row, rebuilt.data)
+            finally:
+                self._report_if_retired(led, job.prefix)
+        name = object_name(job.prefix, job.row)
+        if not await self._verifier.is_intact(led.partition.id, job.prefix, job.row):
+            raise StoreUnavailable(f"{name} was uploaded again, but is still missing or damaged")
+        fields = {"event": "remote_object_repaired"}
+        _log.warning(
+            "the remote store had lost %s of %s, which was uploaded again", name, led, extra={"fields": fields}
+        )
+
     # -- uploads ------------------------------------------------------------------------------------------
 
-    async def _upload_all(self, led: _Led) -> None:
+    async def _upload_all(self, led: _LedPartition) -> None:
         sending: list[_Sending] = []
-        pause = ROUND_SECONDS
+        pause = POLL_SECONDS
         while True:
             try:
                 # After a failure, objects go one at a time, because each that follows a failed one is an orphan.
@@ -363,15 +430,15 @@ class Tiering:
                 await sending[0].put
                 await self._record(led, sending.pop(0).command)
                 self._visit(led)
-                led.problem, pause = "", ROUND_SECONDS
+                led.problem, pause = "", POLL_SECONDS
             except (StoreUnavailable, FlyqError) as error:
-                self._upload_failed(led, error)
+                led.problem = self._upload_problem(led, error) or led.problem
                 await asyncio.gather(*(it.put for it in sending), return_exceptions=True)
                 sending.clear()
                 await asyncio.sleep(pause := min(2 * pause, _MAX_RETRY_SECONDS))
         led.problem = ""
 
-    async def _send_next(self, led: _Led, sending: list[_Sending]) -> bool:
+    async def _send_next(self, led: _LedPartition, sending: list[_Sending]) -> bool:
         """Read the next object, and start to send it. Return false if none is due."""
         async with AsyncExitStack() as held:
             await held.enter_async_context(self._uploads)
@@ -388,15 +455,18 @@ class Tiering:
                 held.pop_all()
             return True
 
-    async def _put(self, led: _Led, command: AddRemoteObject, encoded: EncodedObject) -> None:
+    async def _put(self, led: _LedPartition, command: AddRemoteObject, encoded: EncodedObject) -> None:
         try:
             await self._store.put(object_name(command.prefix, RemoteObject(*command.row)), encoded.data)
         finally:
             self._uploads.release()
-            if (remote := led.leader.remote) is None or remote.prefix != command.prefix:
-                self._on_abandoned(command.prefix)
+            self._report_if_retired(led, command.prefix)
 
-    async def _record(self, led: _Led, command: AddRemoteObject) -> None:
+    def _report_if_retired(self, led: _LedPartition, prefix: str) -> None:
+        if (remote := led.leader.remote) is None or remote.prefix != prefix:
+            self._on_abandoned(prefix)
+
+    async def _record(self, led: _LedPartition, command: AddRemoteObject) -> None:
         """Repeat the command until the metadata decides it. Whatever the outcome, the object stays (U5)."""
         while led.leader.can_record(command):
             try:
@@ -404,15 +474,16 @@ class Tiering:
                 return
             except FlyqError as error:
                 led.problem = f"an uploaded object cannot be recorded: {error.message}"
-                await asyncio.sleep(ROUND_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
 
-    def _upload_failed(self, led: _Led, error: Exception) -> None:
+    def _upload_problem(self, led: _LedPartition, error: Exception) -> str:
+        """Handle the error of an upload or a repair. Return the text for health, if any."""
         if not led.leader.is_current or isinstance(error, NotReady | OffsetOutOfRange | LogClosed):
-            return  # a deletion or a new leader has overtaken the read
+            return ""  # a deletion or a new leader has overtaken the read
         if isinstance(error, StorageFailed):
             self._context.on_fatal(error)
         elif isinstance(error, CorruptLog):
             led.partition.report_corruption(error)
-        if not any(other.problem for other in self._led.values()):
+        if not any(other.problem or other.repair_problem for other in self._led.values()):
             _log.warning("%s cannot be uploaded, so its replicas keep growing: %s", led, error)
-        led.problem = str(error)
+        return str(error)

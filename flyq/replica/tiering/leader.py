@@ -1,12 +1,13 @@
 """Applies the planner's decisions to the leader of one tiered partition, for one leader epoch. No I/O.
 
 It evicts and appends holes through the replication engine, whose outputs the caller must execute. Everything else is
-returned as a command, an upload or an eviction to confirm. A command may be lost, delayed or repeated (R6).
+returned as a command, an upload, a repair or an eviction to confirm. A command may be lost, delayed or
+repeated (R6).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple, cast
 
@@ -24,8 +25,9 @@ from flyq.records.builder import hole_batch
 from flyq.records.header import parse_header
 from flyq.records.object_format import EncodedObject
 from flyq.remote import planner
-from flyq.remote.planner import Eviction, Tiers, UploadPlanner
-from flyq.remote.upload import TooLittle, hole_object, read_object
+from flyq.remote.eviction import Demand, Evictable, Eviction, Reason, StoreStatus, decide_eviction, evictable_segments
+from flyq.remote.planner import Tiers, UploadPlanner
+from flyq.remote.upload import TooLittle, hole_object, read_object, rebuild_object
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.outputs import Now
 from flyq.replica.core.replica import Replica
@@ -40,8 +42,21 @@ class UploadJob(NamedTuple):
     too_little: Callable[[int, int], None] = lambda size, next_offset: None
 
 
+class RepairJob(NamedTuple):
+    """A lost object (U18). Call `read` in a worker. If it returns None, add `row` to `TieredLeader.not_rebuildable`."""
+
+    prefix: str
+    row: RemoteObject
+    read: Callable[[], EncodedObject | None]
+
+
 class TieredLeader:
-    """`random_bits` returns that many random bits, which no other broker or process repeats."""
+    """`random_bits` returns that many random bits, which no other broker or process repeats.
+
+    Attributes:
+        low_disk_offset: The offset below which a low disk needs the records evicted, or 0.
+        not_rebuildable: The lost objects for which this log has turned out to have other batches.
+    """
 
     def __init__(self, engine: ReplicationEngine, replica: Replica, random_bits: Callable[[int], int]) -> None:
         self._engine = engine
@@ -49,6 +64,7 @@ class TieredLeader:
         self._role = replica.leader
         self._log = cast(Log, replica.store.log)
         self._random_bits = random_bits
+        self._prefix = ""
         self._uploads = UploadPlanner()
         self._has_repeated_markers = False
         self._holes_from: int | None = None
@@ -56,11 +72,14 @@ class TieredLeader:
         """The `end` for which only the eviction remains of U12."""
         self._evicted_to = 0
         """The log gets this start a little later."""
-        self._first_upload: int | None = None
+        self.low_disk_offset = 0
+        self.not_rebuildable: set[RemoteObject] = set()
 
     @property
     def is_current(self) -> bool:
-        """Whether this broker still leads in the same epoch."""
+        """Whether this broker still leads in the same epoch, and the remote log that it has used is not retired."""
+        if self._prefix and ((remote := self.remote) is None or remote.prefix != self._prefix):
+            return False
         return self._replica.role is self._role and self._engine.replicas.get(self._replica.id) is self._replica
 
     @property
@@ -73,6 +92,10 @@ class TieredLeader:
         # Until the log has the topic's latest settings, it may delete by the old ones, or not be tiered any more.
         return self.is_current and self._role.serving and self._replica.configured and self._log.config.tiered
 
+    @property
+    def _local_start(self) -> int:
+        return max(self._log.log_start_offset, self._evicted_to)
+
     def advance(self, now: Now, disk_low: bool) -> OpenRemoteLog | RemoteLogCommand | None:
         """Let the local start follow deletions, and return the command to propose, if any.
 
@@ -83,6 +106,7 @@ class TieredLeader:
             return None
         if remote is None:
             return self._opening()
+        self._prefix = remote.prefix
         if (start := log.log_start_offset) > remote.end:
             if 0 < log.log_start_advanced_in_epoch < remote.opened_in_epoch:  # a deletion that the opening missed (U2)
                 return self.deletion(remote, start)
@@ -94,28 +118,63 @@ class TieredLeader:
         start = planner.retention_start(self._tiers(remote, now, disk_low))
         return self.deletion(remote, start) if start > remote.start else None
 
-    def next_eviction(self, now: Now, disk_low: bool, lost: Sequence[tuple[int, int]]) -> Eviction | None:
-        """Return the eviction that is due. For `lost`, see `planner.eviction_step`."""
+    def next_eviction(self, now: Now, disk_low: bool, store: StoreStatus, lost: Collection[RemoteObject]) -> Eviction:
+        """See `decide_eviction`."""
+        log, remote = self._log, self.remote
+        if not self._is_active or remote is None:
+            return Eviction(Reason.NOT_DUE)
+        tiers = self._tiers(remote, now, disk_low)
+        if not planner.would_reuse_offsets(log, remote):
+            is_uploading = self._uploads.next_upload(tiers) is not None
+            demand = Demand(self._local_start, is_uploading, self.low_disk_offset)
+        elif self._skipped_to == remote.end:
+            demand = Demand(self._local_start, records_end=self._records_end(remote))
+        else:
+            return Eviction(Reason.NOT_DUE)
+        return decide_eviction(tiers, demand, store, lost)
+
+    def evict(self, confirmed: Eviction, due: Eviction, now: Now) -> None:
+        """Apply as much of a confirmed eviction as `due`, the current result of `next_eviction`, allows."""
+        if due.prefix == confirmed.prefix:  # without an eviction, `due` has no prefix
+            self._move_start(min(due.offset, confirmed.offset), now)
+
+    def evictable(self, now: Now, lost: Collection[RemoteObject]) -> Iterable[Evictable]:
+        """Return the segments that a low disk could give up."""
+        remote = self.remote
+        if not self._is_active or remote is None or planner.would_reuse_offsets(self._log, remote):
+            return ()
+        tiers = self._tiers(remote, now, disk_low=True)
+        return evictable_segments(tiers, self._local_start, lost, self._replica.id, self._role.state.replicas)
+
+    def next_repair(self, lost: Collection[RemoteObject]) -> RepairJob | None:
+        """U18: return the oldest lost object that can be uploaded again now."""
         log, remote = self._log, self.remote
         if not self._is_active or remote is None:
             return None
-        tiers, is_skipping = self._tiers(remote, now, disk_low), planner.would_reuse_offsets(log, remote)
-        if is_skipping:
-            target = remote.end if self._skipped_to == remote.end else 0
-        else:
-            target = planner.local_start(tiers, is_uploading=self._uploads.next_upload(tiers) is not None)
-        start, holes_from = max(log.log_start_offset, self._evicted_to), self._holes_from if is_skipping else None
-        offset, rows = planner.eviction_step(tiers, start, target, lost, holes_from)
-        if offset <= start:
+        row = min((row for row in lost if self._can_rebuild(remote, row)), default=None)
+        if row is None or row.end > log.last_stable_offset:
             return None
-        inherited = [row for row in rows if self._first_upload is None or row.base < self._first_upload]
-        return Eviction(remote.prefix, offset, rows, inherited, disk_low or is_skipping)
+        return RepairJob(remote.prefix, row, partial(rebuild_object, log, remote, row))
 
-    def evict(self, confirmed: Eviction, now: Now, disk_low: bool, lost: Sequence[tuple[int, int]]) -> None:
-        """Apply as much of an eviction as is still due."""
-        due = self.next_eviction(now, disk_low, lost)
-        if due is not None and due.prefix == confirmed.prefix:
-            self._move_start(min(due.offset, confirmed.offset), now)
+    def blocking_object(self, lost: Collection[RemoteObject]) -> RemoteObject | None:
+        """U18: return the oldest lost object that cannot be uploaded again, and that no eviction will pass."""
+        remote = self.remote
+        if not self._is_active or remote is None:
+            return None
+        start = max(self._local_start, remote.start)
+        local = (row for row in lost if row.end > start and row.base < self._records_end(remote))
+        return min((row for row in local if not self._can_rebuild(remote, row)), default=None)
+
+    def _records_end(self, remote: RemoteLog) -> int:
+        """Return the end of the log, without the holes of an unfinished U12."""
+        if self._holes_from is not None and planner.would_reuse_offsets(self._log, remote):
+            return self._holes_from
+        return self._log.log_end_offset
+
+    def _can_rebuild(self, remote: RemoteLog, row: RemoteObject) -> bool:
+        if remote.transactional and planner.would_reuse_offsets(self._log, remote):
+            return False  # the log may have lost markers, and then decided their transactions differently (U12)
+        return row.base >= max(self._local_start, remote.start) and row not in self.not_rebuildable
 
     def deletion(self, remote: RemoteLog, start: int) -> RaiseRemoteStart:
         return RaiseRemoteStart(*self._fence(remote), start, self._epoch_before(start))
@@ -139,8 +198,6 @@ class TieredLeader:
 
     def addition(self, remote: RemoteLog, encoded: EncodedObject, now: Now) -> AddRemoteObject:
         """Name an object, and return the command to propose once it is durable (U5)."""
-        if self._first_upload is None:
-            self._first_upload = remote.end
         sizes = encoded.size, encoded.index_size
         row = RemoteObject(
             remote.end, encoded.next_offset, encoded.max_timestamp, now.wall_ms, *sizes, self._random_bits(63)

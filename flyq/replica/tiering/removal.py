@@ -20,7 +20,7 @@ from flyq.remote.checked_store import CheckedStore
 
 _log = logging.getLogger("flyq.remote")
 
-_ROUND_SECONDS = 1.0
+_POLL_SECONDS = 1.0
 _PREFIXES_AT_ONCE = 4
 _LISTED_PER_SECOND = 100
 """A prefix with many objects is listed less often."""
@@ -67,14 +67,14 @@ class Remover:
     async def run(self, led: Callable[[], Collection[PartitionId]]) -> None:
         """Run until cancelled. `led` returns the tiered partitions that this broker leads."""
         while True:
-            await asyncio.sleep(_ROUND_SECONDS)
-            problem = await self._obstacle() or await self._round(led())
+            await asyncio.sleep(_POLL_SECONDS)
+            problem = await self._obstacle() or await self._poll(led())
             problem = problem and f"objects are not removed from the remote store: {problem}"
             if problem and not self.problem:
                 _log.warning("%s", problem)
             self.problem = problem
 
-    async def _round(self, led: Collection[PartitionId]) -> str:
+    async def _poll(self, led: Collection[PartitionId]) -> str:
         """Return the first problem, if any. A prefix that fails does not keep others from their turn."""
         remote, now = self._image().remote, asyncio.get_running_loop().time()
         logs = [log async for partition in Paced(led) if (log := remote.logs.get(partition)) and log.start]

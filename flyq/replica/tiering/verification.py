@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 
 from flyq.host.concurrency.pacing import Paced
@@ -15,15 +15,14 @@ from flyq.model.ids import PartitionId
 from flyq.model.messages.remote import BEYOND_END, DAMAGED, MISSING, RemoteFault, VerifyRemoteLogResponse
 from flyq.model.remote_log import RemoteLog, RemoteObject
 from flyq.remote.checked_store import CheckedStore
-from flyq.remote.comparison import Comparison, State
 from flyq.remote.findings import Findings, describe
-from flyq.remote.planner import Eviction
 from flyq.remote.reader import RemoteReader
+from flyq.remote.store_check import LeaderState, State, StoreCheck
 from flyq.replica.directory import PartitionDirectory
 
 _log = logging.getLogger("flyq.remote")
 
-ROUND_SECONDS = 1.0
+POLL_SECONDS = 1.0
 INTERVAL_SECONDS = 6 * 3600.0
 FIRST_RETRY_SECONDS = 5.0
 """After a finding or a failure. It doubles, so that a repair is noticed soon, but a lasting loss costs little."""
@@ -53,7 +52,7 @@ class _Verified:
 
 
 class Verifier:
-    """`reader` is None on a broker without a store. For `barrier`, see `Comparison`."""
+    """`reader` is None on a broker without a store. For `barrier`, see `StoreCheck`."""
 
     def __init__(
         self,
@@ -67,7 +66,7 @@ class Verifier:
         self._url = "" if reader is None else reader.store.url
         self._image = image
         self._partitions = partitions
-        self._comparison = Comparison(store, barrier)
+        self._check = StoreCheck(store, barrier)
         self._logs: dict[PartitionId, _Verified] = {}
 
     # -- findings -----------------------------------------------------------------------------------------
@@ -80,8 +79,8 @@ class Verifier:
 
     def problems(self) -> list[str]:
         """Describe the records that cannot be read."""
-        advice = "; put the objects back and run `flyq admin store verify`, or delete these records"
-        advice += "; any that are still on the disks stay there meanwhile"
+        advice = "; objects whose records are all on the disks are uploaded again"
+        advice += "; put the others back and run `flyq admin store verify`"
         return [text + advice for text in self._described(MISSING, DAMAGED)]
 
     def notices(self) -> list[str]:
@@ -92,12 +91,14 @@ class Verifier:
             found.append(f"{len(failed)} partition(s) cannot be compared with the remote store: {failed[0]}")
         return found
 
-    def lost_ranges(self, partition: PartitionId) -> list[tuple[int, int]]:
-        """U15: return the first and next offsets of the objects that are known to be missing or damaged."""
-        lost = [(fault.from_offset, fault.to_offset) for fault in self.faults(partition) if fault.kind != BEYOND_END]
-        if self._reader is not None and (log := self._image().remote_log(partition)) is not None:
-            lost += [(row.base, row.end) for row in self._reader.damaged_rows(log.prefix)]
-        return lost
+    def lost_objects(self, partition: PartitionId) -> frozenset[RemoteObject]:
+        """U15: return the rows of the objects that a listing, a check or a client's read has found lost."""
+        log = self._image().remote_log(partition)
+        if log is None:
+            return frozenset()
+        findings = self._verified(partition, log).findings
+        read_by_clients = [] if self._reader is None else self._reader.damaged_rows(log.prefix)
+        return frozenset((*findings.listed_lost, *findings.suspected, *read_by_clients))
 
     def _described(self, *kinds: str) -> Iterator[str]:
         for partition in self._logs:
@@ -109,7 +110,7 @@ class Verifier:
     async def verify(self, partition: PartitionId, offset: int) -> VerifyRemoteLogResponse:
         """See `VerifyRemoteLogRequest`. Raises `NotLeader`, `NotReady` or `NotAvailable`."""
         state = self._state_of(partition)
-        verified = self._verified(partition, state()[0])
+        verified = self._verified(partition, state().remote)
         try:
             async with verified.lock:
                 if offset >= 0:
@@ -118,56 +119,70 @@ class Verifier:
                     response = await self._compare(state, verified)
         except StoreUnavailable as error:
             raise NotAvailable(str(error)) from None
-        response.faults = verified.findings.faults(state()[0], self._url)  # a round may have discarded `verified`
+        response.faults = verified.findings.faults(state().remote, self._url)  # `run` may have discarded `verified`
         if offset < 0 or response.faults:
             verified.schedule(soon=any(fault.kind != BEYOND_END for fault in response.faults))
         self._log_faults(partition, verified, response.faults)
-        response.faults += [RemoteFault(MISSING, *lost, 0, "") for lost in state()[0].missing_ranges()]
+        response.faults += [RemoteFault(MISSING, *lost, 0, "") for lost in state().remote.missing_ranges()]
         return response
 
-    async def confirm(self, partition: PartitionId, eviction: Eviction, intact: set[RemoteObject]) -> bool:
-        """See `Comparison.confirm_objects`."""
-        state = self._state_of(partition)
-        if (log := state()[0]).prefix != eviction.prefix:
-            return False
-        verified = self._verified(partition, log)
-        if not (is_confirmed := await self._comparison.confirm_objects(state, verified.findings, eviction, intact)):
-            verified.due_at = 0.0  # the listing tells missing from damaged objects, and later notices a repair
-        return is_confirmed
+    async def confirm(self, partition: PartitionId, prefix: str, rows: Sequence[RemoteObject]) -> bool:
+        """U15: return whether the store has the objects now. Raises `StoreUnavailable` or `FlyqError`."""
+        state = self._state_of(partition, prefix)
+        verified = self._verified(partition, state().remote)
+        try:
+            return await self._check.confirm_objects(state, verified.findings, rows)
+        finally:
+            if not verified.findings.suspected.isdisjoint(rows):
+                verified.due_at = 0.0  # the listing tells missing from damaged objects, and later notices a repair
+
+    async def is_intact(self, partition: PartitionId, prefix: str, row: RemoteObject) -> bool:
+        """U18: read a lost object whole, and end its report if it is intact or deleted. Raises like `confirm`."""
+        state = self._state_of(partition, prefix)
+        verified = self._verified(partition, state().remote)
+        async with verified.lock:  # a listing that began earlier would report the object again
+            if not await self._check.verify_contents(state, verified.findings, row):
+                return False
+        if self._reader is not None:
+            self._reader.forget_damage(prefix, row)
+        verified.due_at = 0.0
+        return True
 
     async def _compare(self, state: State, verified: _Verified) -> VerifyRemoteLogResponse:
-        log = await self._comparison.compare_listing(state, verified.findings)
-        for row in sorted(verified.findings.damaged):  # notices a repair
-            if not await self._comparison.verify_contents(state, verified.findings, row):
+        log = await self._check.compare_listing(state, verified.findings)
+        # This notices a repair. The newest objects come first, because they can stop evictions.
+        for row in sorted(verified.findings.suspected, reverse=True):
+            if not await self._check.verify_contents(state, verified.findings, row):
                 break
         verified.failures = 0
         return VerifyRemoteLogResponse([], log.object_count, log.size, log.start if log.pages else -1, log.end)
 
     async def _read(self, state: State, verified: _Verified, offset: int) -> VerifyRemoteLogResponse:
-        log, now = state()[0], asyncio.get_running_loop().time
+        log, now = state().remote, asyncio.get_running_loop().time
         response, deadline = VerifyRemoteLogResponse([], end_offset=log.end), now() + _READ_SECONDS
         for row in log.objects(offset):
             if response.objects and now() >= deadline:
                 response.next_offset = row.base
                 break
             if not row.missing:
-                await self._comparison.verify_contents(state, verified.findings, row)
+                await self._check.verify_contents(state, verified.findings, row)
             response.objects, response.size = response.objects + 1, response.size + row.size
         return response
 
-    def _state_of(self, partition_id: PartitionId) -> State:
+    def _state_of(self, partition_id: PartitionId, prefix: str | None = None) -> State:
         first = self._partitions.get(partition_id)
         leader_epoch, opened = first.leader_epoch, self._image().remote_log(partition_id)
         if opened is None:
             raise NotReady(f"topic {first.topic} is not tiered, or is still being prepared for tiered storage")
+        expected = prefix or opened.prefix, leader_epoch
 
-        def state() -> tuple[RemoteLog, int]:
+        def state() -> LeaderState:
             partition, image = self._partitions.get(partition_id), self._image()
             partition.replica.leader.check_epoch(leader_epoch)
             log, assigned = image.remote_log(partition_id), image.partition(partition_id)
-            if log is None or assigned is None or (log.prefix, assigned.leader_epoch) != (opened.prefix, leader_epoch):
+            if log is None or assigned is None or (log.prefix, assigned.leader_epoch) != expected:
                 raise NotLeader(f"the leader or the remote log of {image.partition_name(partition_id)} has changed")
-            return log, partition.log_end_offset
+            return LeaderState(log, partition.local_start_offset, partition.log_end_offset)
 
         return state
 
@@ -191,7 +206,7 @@ class Verifier:
         turns = asyncio.Semaphore(_PARTITIONS_AT_ONCE)
         async with asyncio.TaskGroup() as tasks:
             while True:
-                await asyncio.sleep(ROUND_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
                 partitions = set(led())
                 self._logs = {key: verified for key, verified in self._logs.items() if key in partitions}
                 running = {key: task for key, task in running.items() if not task.done()}
@@ -213,7 +228,7 @@ class Verifier:
 
     async def _compare_in_turn(self, partition: PartitionId, verified: _Verified, turns: asyncio.Semaphore) -> None:
         async with turns:
-            with suppress(FlyqError):  # while the leader is not ready, each round tries again
+            with suppress(FlyqError):  # while the leader is not ready, each poll tries again
                 self._state_of(partition)()
                 try:
                     await self.verify(partition, -1)

@@ -29,8 +29,8 @@ ORDINARY = {"remote.storage.enable": False}
 
 @pytest.fixture(autouse=True)
 def quick_rounds(monkeypatch):
-    monkeypatch.setattr(remote_descriptions, "_ROUND_SECONDS", 0.02)
-    monkeypatch.setattr(remote_removal, "_ROUND_SECONDS", 0.02)
+    monkeypatch.setattr(remote_descriptions, "_POLL_SECONDS", 0.02)
+    monkeypatch.setattr(remote_removal, "_POLL_SECONDS", 0.02)
 
 
 def descriptions(store):

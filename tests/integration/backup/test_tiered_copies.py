@@ -20,7 +20,7 @@ TIERED = {"remote.storage.enable": True, "segment.bytes": 4096, "local.retention
 @pytest.fixture
 async def sites(tmp_path, monkeypatch):
     """Two clusters, of which the first has the tiered topic `orders`."""
-    monkeypatch.setattr(tiering, "ROUND_SECONDS", 0.02)
+    monkeypatch.setattr(tiering, "POLL_SECONDS", 0.02)
     async with (
         tiered_broker(tmp_path / "old") as source,
         tiered_broker(tmp_path / "new") as destination,

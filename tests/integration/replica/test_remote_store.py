@@ -1,4 +1,4 @@
-"""Verifying, moving, leaving and giving up the remote store, also by the guide's procedures (U1, U14, U15)."""
+"""Verifying, moving, leaving and giving up the remote store, also by the guide's procedures (U1, U14, U15, U18)."""
 
 import asyncio
 import json
@@ -19,6 +19,8 @@ from flyq.broker import tiered_storage
 from flyq.broker.monitoring import health
 from flyq.model.errors import CorruptLog, InvalidConfig, InvalidRequest
 from flyq.remote import checked_store
+from flyq.remote.eviction import Reason
+from flyq.replica.context import ReplicaContext
 from flyq.replica.tiering import driver as tiering
 from flyq.replica.tiering import removal as remote_removal
 from flyq.replica.tiering import verification as remote_verification
@@ -36,9 +38,9 @@ GUIDE = (ROOT / "docs/guides/tiered-storage.md").read_text()
 
 @pytest.fixture(autouse=True)
 def quick_rounds(monkeypatch):
-    monkeypatch.setattr(tiering, "ROUND_SECONDS", 0.02)
-    monkeypatch.setattr(remote_removal, "_ROUND_SECONDS", 0.02)
-    monkeypatch.setattr(remote_verification, "ROUND_SECONDS", 0.02)
+    monkeypatch.setattr(tiering, "POLL_SECONDS", 0.02)
+    monkeypatch.setattr(remote_removal, "_POLL_SECONDS", 0.02)
+    monkeypatch.setattr(remote_verification, "POLL_SECONDS", 0.02)
     monkeypatch.setattr(remote_verification, "FIRST_RETRY_SECONDS", 0.02)
     monkeypatch.setattr(checked_store, "OUTAGE_SECONDS", 0.05)
     monkeypatch.setattr(tiered_storage, "_MARKER_INTERVAL_SECONDS", 0.05)
@@ -64,12 +66,18 @@ class Rig:
             await upload(self.broker, partitions_of(self.broker, "orders")[0], end, 1 << 20)
 
     async def local_start_on_a_low_disk(self):
-        """Let the leader decide once, and return the local start that results."""
+        """Let the leader evict and repair all that it can, and return the local start that results."""
         [partition], leaders = partitions_of(self.broker, "orders"), self.broker.core._running.tiered.tiering
         await until(lambda: partition.replica.leader.serving and partition.high_watermark == 6)
-        with mock.patch.object(leaders, "_is_disk_low", return_value=True):
-            leaders._visit(led := leaders._current(partition))
-            await until(lambda: led.eviction is None, "the end of the eviction")
+        led = leaders._current(partition)
+
+        async def is_idle():
+            await leaders.free_space({partition.replica.state.leader: 1 << 30})
+            leaders._visit(led)
+            return led.eviction is None and led.repair is None
+
+        with mock.patch.object(ReplicaContext, "measure_shortfall", return_value=1 << 30):
+            await until(is_idle, "the end of the eviction")
         await until(lambda: partition.replica.store.busy is None)
         return partition.local_start_offset
 
@@ -219,29 +227,65 @@ async def test_a_lost_store_is_given_up_once_no_topic_uses_it(tmp_path):
 
 
 @pytest.mark.parametrize("fault", ["missing", "damaged"])
-async def test_the_only_copy_of_a_record_is_not_evicted(tmp_path, fault):
+async def test_a_lost_object_is_uploaded_again_before_an_eviction_is_due(tmp_path, fault):
     async with started(tmp_path) as rig:
         await rig.fill_both_tiers()
-        expected, repair = await contents(rig.client), rig.spoil(fault)
-        await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]), contents=True)
-        assert await rig.local_start_on_a_low_disk() == 2 and await contents(rig.client) == expected
-        repair()
-        await until(lambda: not rig.failures(), "the end of the report")
-        assert await rig.local_start_on_a_low_disk() == 6
+        expected, originals = await contents(rig.client), {path: path.read_bytes() for path in rig.objects()}
+        rig.spoil(fault)
+        states = await rig.admin.describe_partitions(["orders"])
+        await rig.admin.verify_remote_store(states, contents=True)
+        lost = list(originals)[1]
+        await until(lambda: lost.exists() and lost.read_bytes() == originals[lost] and not rig.failures(), "the repair")
+        assert rig.objects() == list(originals)
+        assert await rig.local_start_on_a_low_disk() == 6 and await contents(rig.client) == expected
 
 
-async def test_the_rest_of_an_object_that_a_read_has_missed_is_not_evicted(tmp_path):
+async def test_objects_with_transactions_are_rebuilt_with_their_outcomes(tmp_path):
+    async with started(tmp_path) as rig:
+        await rig.admin.create_topics({"orders": {"num_partitions": 1, "configs": {"retention.ms": -1}}})
+        async with rig.client.producer(transactional_id="writer") as producer:
+            for commits in (False, True, False):
+                async with producer.transaction() as transaction:
+                    for _ in range(2):
+                        await producer.send_and_wait("orders", b"value")
+                    if not commits:
+                        await transaction.abort()
+        await enable_tiering(rig.broker, "orders")
+        [partition] = partitions_of(rig.broker, "orders")
+        await until(lambda: partition.last_stable_offset == 9, "the markers")
+        for end in (1, 7, 9):  # which separates aborted batches from their markers
+            await upload(rig.broker, partition, end, 1 << 20)
+        await raise_local_start(partition, 1)
+        originals = {path: path.read_bytes() for path in rig.objects()[1:]}
+        for path in originals:
+            path.unlink()
+        await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
+        await until(lambda: all(path.exists() for path in originals), "the repairs")
+        assert len(originals) == 2 and {path: path.read_bytes() for path in originals} == originals
+
+
+@pytest.mark.parametrize("remedy", ["put back", "delete"])
+async def test_health_names_the_way_past_an_object_that_is_partly_evicted(tmp_path, remedy):
     async with started(tmp_path) as rig:
         await rig.fill_both_tiers()
         await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
-        await raise_local_start(partitions_of(rig.broker, "orders")[0], 1)
-        rig.objects()[0].unlink()
+        await raise_local_start(partitions_of(rig.broker, "orders")[0], 3)
+        repair = rig.spoil("missing")
         with pytest.raises(CorruptLog):
             await contents(rig.client)
-        assert await rig.local_start_on_a_low_disk() == 1
+        assert await rig.local_start_on_a_low_disk() == 3
+        advice = rig.failures()[0]
+        assert "gives up all records from offset 0 to 3" in advice
+        if remedy == "delete":
+            await rig.shell(f"{advice.split('`')[1]} --yes")
+        else:
+            repair()
+        await until(lambda: not rig.failures(), "the end of the report")
+        assert await rig.local_start_on_a_low_disk() == 6
+        assert (await contents(rig.client))[2][0].offset == (4 if remedy == "delete" else 0)
 
 
-async def test_an_object_that_is_lost_after_its_upload_is_noticed_before_its_eviction(tmp_path):
+async def test_an_object_that_is_lost_after_its_upload_is_repaired_before_its_eviction(tmp_path):
     async with started(tmp_path) as rig:
         configs = {"remote.storage.enable": True, "segment.bytes": 4096, "retention.ms": -1}
         await rig.admin.create_topics({"orders": {"num_partitions": 1, "configs": configs}})
@@ -253,19 +297,19 @@ async def test_an_object_that_is_lost_after_its_upload_is_noticed_before_its_evi
         await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
         rig.spoil("missing")
         await rig.admin.alter_configs("orders", {"local.retention.bytes": 0})
-        await until(lambda: "are missing from the remote store: offsets 2 to 3" in str(rig.failures()), "the report")
-        assert await rig.local_start_on_a_low_disk() == 2 and len((await contents(rig.client))[2]) == 6
+        await until(lambda: partition.local_start_offset >= 4, "the eviction")
+        assert len((await contents(rig.client))[2]) == 6
 
 
-@pytest.mark.parametrize("fault", ["missing", "damaged"])
-async def test_a_new_leader_finds_a_loss_again_before_it_evicts(tmp_path, monkeypatch, fault):
+async def test_a_new_leader_finds_a_loss_before_it_evicts(tmp_path, monkeypatch):
     async with started(tmp_path) as rig:
         await rig.fill_both_tiers()
-        rig.spoil(fault)
-    monkeypatch.setattr(remote_verification, "ROUND_SECONDS", 600)
+        expected = await contents(rig.client)
+    rig.spoil("missing")
+    monkeypatch.setattr(remote_verification, "POLL_SECONDS", 600)
     async with started(tmp_path) as rig:
         await until(lambda: partitions_of(rig.broker, "orders"))
-        assert await rig.local_start_on_a_low_disk() == 2 and "offsets 2 to 3" in rig.failures()[0]
+        assert await rig.local_start_on_a_low_disk() == 6 and await contents(rig.client) == expected
 
 
 async def test_in_an_outage_only_a_low_disk_evicts(tmp_path, monkeypatch):
@@ -273,9 +317,9 @@ async def test_in_an_outage_only_a_low_disk_evicts(tmp_path, monkeypatch):
         await rig.fill_both_tiers()
         [partition], tiered = partitions_of(rig.broker, "orders"), rig.broker.core._running.tiered
         monkeypatch.setattr(partition._context.remote.store._backend, "_get", mock.Mock(side_effect=TimeoutError))
-        await until(lambda: tiered.store.is_out, "the outage")
-        monkeypatch.setattr("flyq.remote.planner.eviction_due", lambda tiers: 6)
-        assert tiered.tiering._next_eviction(tiered.tiering._current(partition)) is None
+        await until(lambda: tiered.store.is_unreachable, "the outage")
+        monkeypatch.setattr("flyq.remote.eviction.local_limit_offset", lambda tiers: 6)
+        assert tiered.tiering._next_eviction(tiered.tiering._current(partition)).reason is Reason.STORE_UNAVAILABLE
         assert await rig.local_start_on_a_low_disk() == 6
 
 
@@ -294,7 +338,7 @@ async def test_a_verification_keeps_its_findings_while_the_background_work_start
 
     async def compare_unregistered(*arguments):
         response = await compare(*arguments)
-        verifier._logs.clear()  # as a round does that has yet to learn of the leadership
+        verifier._logs.clear()  # as `Verifier.run` does that has yet to learn of the leadership
         return response
 
     monkeypatch.setattr(verifier, "_compare", compare_unregistered)

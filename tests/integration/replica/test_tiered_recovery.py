@@ -77,7 +77,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    monkeypatch.setattr(tiering, "ROUND_SECONDS", 0.02)
+    monkeypatch.setattr(tiering, "POLL_SECONDS", 0.02)
     return Site(tmp_path)
 
 

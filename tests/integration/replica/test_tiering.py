@@ -45,9 +45,9 @@ TIERED = {"remote.storage.enable": True, "segment.bytes": 4096, "local.retention
 
 @pytest.fixture(autouse=True)
 def quick_rounds(monkeypatch):
-    monkeypatch.setattr(tiering, "ROUND_SECONDS", 0.02)
+    monkeypatch.setattr(tiering, "POLL_SECONDS", 0.02)
     monkeypatch.setattr(tiering, "_MAX_RETRY_SECONDS", 0.05)
-    monkeypatch.setattr(remote_removal, "_ROUND_SECONDS", 0.02)
+    monkeypatch.setattr(remote_removal, "_POLL_SECONDS", 0.02)
     monkeypatch.setattr(tiered_storage, "_MARKER_INTERVAL_SECONDS", 0.05)
 
 
@@ -181,14 +181,14 @@ async def test_a_lost_mount_is_an_outage_in_which_only_retention_deletes(rig):
 
 
 async def test_no_description_is_written_on_a_check_from_before_the_mount_was_lost(tmp_path, monkeypatch):
-    monkeypatch.setattr(remote_descriptions, "_ROUND_SECONDS", 600)
+    monkeypatch.setattr(remote_descriptions, "_POLL_SECONDS", 600)
     monkeypatch.setattr(tiered_storage, "_MARKER_INTERVAL_SECONDS", 600)
     async with started(tmp_path, tmp_path / "store") as rig:
         await rig.create()
         await until(lambda: rig.remote, "the opening")
         await rig.tiered.store.check(0)
         shutil.rmtree(rig.store / "markers")
-        await rig.tiered._describer._round([rig.partition.id])
+        await rig.tiered._describer._poll([rig.partition.id])
         assert not list(rig.store.iterdir())
 
 
@@ -421,7 +421,8 @@ async def test_records_expire_with_their_segment(rig):
 async def test_enabling_waits_for_a_broker_that_is_starting(rig, monkeypatch, refusals):
     monkeypatch.setattr(tiered_storage, "_ASK_AGAIN_SECONDS", 0.001)
     monkeypatch.setattr(tiered_storage, "_ENABLE_SECONDS", 60 if refusals == 2 else 0.01)
-    ask = mock.AsyncMock(side_effect=chain(repeat(NotReady("the broker is starting"), refusals), [("", False)]))
+    refused = repeat(NotReady("the broker is starting"), refusals)
+    ask = mock.AsyncMock(side_effect=chain(refused, [tiered_storage._PeerStatus("", 0)]))
     monkeypatch.setattr(rig.tiered, "_ask", ask)
     with nullcontext() if refusals == 2 else pytest.raises(NotReady, match=r"broker 7 .* is starting"):
         assert await rig.tiered._problem_of(7, "") == ""

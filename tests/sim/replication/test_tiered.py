@@ -10,6 +10,8 @@ from tests.support.seed import FIRST
 
 pytestmark = pytest.mark.slow
 
+CAUGHT_QUICKLY = ("u3", "u6", "u7", "u9", "u15", "u18")
+
 
 def test_no_invariant_is_violated() -> None:
     for seed in range(FIRST, FIRST + 2):
@@ -25,6 +27,6 @@ def test_every_mutant_applies() -> None:
 
 @pytest.mark.heavy
 @pytest.mark.interpreted
-@pytest.mark.parametrize("name", [name for name in MUTANTS if name.startswith(("u3", "u6", "u7", "u9", "u15"))])
+@pytest.mark.parametrize("name", [name for name in MUTANTS if name.startswith(CAUGHT_QUICKLY)])
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, 0, 60) is not None

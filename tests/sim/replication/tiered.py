@@ -1,4 +1,4 @@
-"""Tiered topics in the replication simulation (U2 to U7, U9, U12, U15).
+"""Tiered topics in the replication simulation (U2 to U7, U9, U12, U15, U18).
 
 Brokers run `TieredLeader` and the metadata commands. This module models their asynchronous driver, and a store whose
 requests take effect late, or although they have failed. The oracle compares objects with the committed batches.
@@ -38,7 +38,8 @@ from flyq.model.ids import PartitionId
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_end, object_name
 from flyq.model.tiered_config import DELETE_ON_DISABLE, LOCAL_RETENTION_BYTES, REMOTE_STORAGE, is_tiered
 from flyq.records.header import parse_header
-from flyq.remote import checked_store, planner
+from flyq.remote import checked_store, eviction, planner
+from flyq.remote.eviction import Eviction, Reason, StoreStatus
 from flyq.remote.upload import TooLittle
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import WriteOutcome
@@ -55,11 +56,15 @@ from tests.sim.replication.world import World
 
 OBJECT_BYTES = 700
 RETRY_SECONDS = 0.2
+LISTING_SECONDS = 1.0
 
 
 @contextmanager
 def small_objects() -> Iterator[None]:
-    with patch.multiple(planner, OBJECT_BYTES=OBJECT_BYTES, MIN_REMAINDER_BYTES=200, STEP_OBJECTS=3):
+    with (
+        patch.multiple(planner, OBJECT_BYTES=OBJECT_BYTES, MIN_REMAINDER_BYTES=200),
+        patch.multiple(eviction, STEP_OBJECTS=3),
+    ):
         yield
 
 
@@ -70,16 +75,16 @@ def is_gated(node: Node, partition: PartitionId) -> bool:
 
 
 class Store:
-    """`objects` holds the batches of each object by name.
+    """`objects` holds the batches of each object by name, and `uploaded` its bytes.
 
-    Until the faults end, any request for a `missing` object fails, and so does reading a `damaged` one whole.
+    Both include the `lost` objects for the oracle. Those stay lost after the faults have ended.
     """
 
     def __init__(self, world: TieredWorld) -> None:
         self._world = world
         self.objects: dict[str, list[Batch]] = {}
-        self.missing: set[str] = set()
-        self.damaged: set[str] = set()
+        self.uploaded: dict[str, bytes] = {}
+        self.lost: set[str] = set()
         self.failure_rate = 0.0
         self.delay = 0.01
 
@@ -97,6 +102,15 @@ class Store:
         assert name not in self.objects, f"U5: {name} is written twice"
         self.objects[name] = batches
 
+    def replace(self, name: str, data: bytes) -> None:
+        assert data == self.uploaded[name], f"U18: {name} is replaced with other bytes"
+        self._world.counts["object repaired"] += name in self.lost
+        self.lost.discard(name)
+
+    def has(self, prefix: str, row: RemoteObject) -> bool:
+        name = object_name(prefix, row)
+        return name in self.objects and name not in self.lost
+
     def remove(self, name: str) -> None:
         if self.objects.pop(name, None) is not None:
             self._world.counts["object removed"] += 1
@@ -107,10 +121,10 @@ class Store:
         return [name for name in self.objects if name.startswith(f"{prefix}/")]
 
 
-class _Led:
+class _LedPartition:
     def __init__(self, leader: TieredLeader) -> None:
         self.leader = leader
-        self.propose_at = self.remove_at = 0.0
+        self.propose_at = self.remove_at = self.repair_at = self.list_at = 0.0
         self.sending: list[AddRemoteObject] = []
         self.is_confirming = False
         self.lost: set[RemoteObject] = set()
@@ -121,7 +135,7 @@ class TieredNode(Node):
 
     def __init__(self, world: World, node_id: int, seed: int) -> None:
         super().__init__(world, node_id, seed)
-        self.led: dict[PartitionId, _Led] = {}
+        self.led: dict[PartitionId, _LedPartition] = {}
         self.disk_low = False
         self._retired_at = 0.0
 
@@ -136,7 +150,7 @@ class TieredNode(Node):
         for partition, replica in list(self.engine.replicas.items()):
             if isinstance(replica.role, Leader) and replica.store.log.config.tiered:
                 if partition not in self.led or not self.led[partition].leader.is_current:
-                    self.led[partition] = _Led(TieredLeader(self.engine, replica, self.world.rng.getrandbits))
+                    self.led[partition] = _LedPartition(TieredLeader(self.engine, replica, self.world.rng.getrandbits))
                 self._visit(partition, self.led[partition])
         if self.leads_raft() and self.world.now >= self._retired_at:
             self._retired_at = self.world.now + RETRY_SECONDS
@@ -145,7 +159,7 @@ class TieredNode(Node):
                     self.world.propose(self.id, DropRemoteLog(*partition, prefix))
         self.flush_outputs()
 
-    def _visit(self, partition: PartitionId, led: _Led) -> None:
+    def _visit(self, partition: PartitionId, led: _LedPartition) -> None:
         world = self.world
         try:
             command = led.leader.advance(self.now(), self.disk_low)
@@ -155,51 +169,73 @@ class TieredNode(Node):
             led.propose_at = world.now + RETRY_SECONDS
             world.oracle.decided(self, partition, command)
             world.propose(self.id, command)
+        shortfalls = {self.id: OBJECT_BYTES} if self.disk_low else {}
+        offsets = eviction.share_shortfalls(shortfalls, [led.leader.evictable(self.now(), led.lost)])
+        led.leader.low_disk_offset = offsets.get(partition, 0)
         if not led.is_confirming:
             self._confirm(partition, led)
+        if world.now >= led.repair_at:
+            led.repair_at = world.now + RETRY_SECONDS
+            self._repair(partition, led)
         if len(led.sending) < 3:
             self._upload(partition, led)
         if (remote := led.leader.remote) is not None and world.now >= led.remove_at:
             led.remove_at = world.now + RETRY_SECONDS
             self._remove_deleted(remote.prefix, remote.start)
 
-    def _lost_ranges(self, led: _Led) -> list[tuple[int, int]]:
-        return [] if self.world.healing else [row[:2] for row in led.lost]
+    def next_eviction(self, led: _LedPartition) -> Eviction:
+        return led.leader.next_eviction(self.now(), self.disk_low, StoreStatus.AVAILABLE, led.lost)
 
-    def _confirm(self, partition: PartitionId, led: _Led) -> None:
+    def _confirm(self, partition: PartitionId, led: _LedPartition) -> None:
         world, store = self.world, self.world.store
-        if (due := led.leader.next_eviction(self.now(), self.disk_low, self._lost_ranges(led))) is None:
+        if not (due := self.next_eviction(led)).reason.evicts:
             return
-        lost = set()
-        for row in due.rows:
-            name = object_name(due.prefix, row)
-            is_faulty = name in store.missing or (name in store.damaged and row in due.inherited)
-            if name not in store.objects or (is_faulty and not world.healing):
-                lost.add(row)
-        intact = {object_name(due.prefix, row): row in due.inherited for row in due.rows if row not in lost}
+        lost = {row for row in due.rows if not store.has(due.prefix, row)}
         delay, succeeded = store.request(lambda: None)
         led.is_confirming = True
-        world.after(delay, self._evict, self.process_number, partition, led, due, intact if succeeded else None, lost)
+        world.after(delay, self._evict, self.process_number, partition, led, due, lost if succeeded else None)
 
     def _evict(
         self,
         process_number: int,
         partition: PartitionId,
-        led: _Led,
-        due: planner.Eviction,
-        intact: dict[str, bool] | None,
-        lost: set[RemoteObject],
+        led: _LedPartition,
+        due: Eviction,
+        lost: set[RemoteObject] | None,
     ) -> None:
-        """`intact` says for each confirmed object whether it was read whole. It is None if a request has failed."""
+        """`lost` is None if a request has failed."""
         led.is_confirming = False
-        if process_number != self.process_number or self.state != UP or intact is None:
+        if process_number != self.process_number or self.state != UP or lost is None:
             return
         led.lost |= lost
         self.world.counts["eviction refused"] += bool(lost)
         if not lost:
-            self.world.oracle.confirmed.setdefault((self.id, partition), {}).update(intact)
-            led.leader.evict(due, self.now(), self.disk_low, self._lost_ranges(led))
+            confirmed = self.world.oracle.confirmed.setdefault((self.id, partition), set())
+            confirmed.update(object_name(due.prefix, row) for row in due.rows)
+            led.leader.evict(due, self.next_eviction(led), self.now())
             self.flush_outputs()
+
+    def _repair(self, partition: PartitionId, led: _LedPartition) -> None:
+        """Repairs are repeated until a listing finds the object, so they overlap each other, and later leaders."""
+        world, store, remote = self.world, self.world.store, led.leader.remote
+        if remote is None:
+            return
+        if world.now >= led.list_at:
+            led.list_at = world.now + LISTING_SECONDS
+            led.lost = {row for row in remote.objects() if not row.missing and not store.has(remote.prefix, row)}
+        if (job := led.leader.next_repair(led.lost)) is not None:
+            try:
+                rebuilt = job.read()
+            except CorruptLog as error:
+                self.engine.require_replica(partition).damaged(error, self.now())
+                return
+            if rebuilt is None:
+                led.leader.not_rebuildable.add(job.row)
+            else:
+                store.request(store.replace, object_name(job.prefix, job.row), bytes(rebuilt.data))
+        if world.healing and (row := led.leader.blocking_object(led.lost)) is not None:
+            world.oracle.gives_up(self, partition, remote, row)
+            world.propose(self.id, led.leader.deletion(remote, row.end))  # as health advises the operator
 
     def _remove_deleted(self, prefix: str, start: int | None) -> bool:
         store = self.world.store
@@ -208,7 +244,7 @@ class TieredNode(Node):
             store.request(store.remove, name)
         return bool(names)
 
-    def _upload(self, partition: PartitionId, led: _Led) -> None:
+    def _upload(self, partition: PartitionId, led: _LedPartition) -> None:
         if (job := led.leader.next_upload(self.now(), self.disk_low, led.sending)) is None:
             return
         assert self.engine is not None
@@ -224,10 +260,10 @@ class TieredNode(Node):
         name = object_name(command.prefix, RemoteObject(*command.row))
         delay, succeeded = store.request(store.put, name, list(split(encoded.data[: encoded.size])))
         led.sending.append(command)
-        self.world.oracle.uploaders[name] = self.id, command.leader_epoch
+        store.uploaded[name] = bytes(encoded.data)
         self.world.after(delay, self._record, self.process_number, led, command, succeeded)
 
-    def _record(self, process_number: int, led: _Led, command: AddRemoteObject, proposes: bool) -> None:
+    def _record(self, process_number: int, led: _LedPartition, command: AddRemoteObject, proposes: bool) -> None:
         """The first proposal is made even if it is out of date, as one that is delayed would be."""
         if process_number != self.process_number:
             return
@@ -237,7 +273,7 @@ class TieredNode(Node):
         else:
             led.sending.remove(command)
 
-    def _repeat(self, process_number: int, led: _Led, command: AddRemoteObject) -> None:
+    def _repeat(self, process_number: int, led: _LedPartition, command: AddRemoteObject) -> None:
         self._record(process_number, led, command, command is not led.sending[0] or led.leader.can_record(command))
 
 
@@ -280,11 +316,9 @@ class TieredOracle(Oracle):
         super().__init__(world)
         self.untiered_starts: dict[PartitionId, dict[str | None, int]] = {}
         """By the prefix that a leader knew, the highest local start that it has set."""
-        self.confirmed: dict[tuple[int, PartitionId], dict[str, bool]] = {}
-        """The objects that each broker has found in the store, and whether it has read them whole."""
+        self.confirmed: dict[tuple[int, PartitionId], set[str]] = {}
+        """The objects that each broker has found in the store."""
         self._checked_starts: dict[PartitionId, int] = {}
-        self.uploaders: dict[str, tuple[int, int]] = {}
-        """The broker and leader epoch of each upload."""
 
     def decided(self, node: Node, partition: PartitionId, command: Command) -> None:
         """Check a leader's decision against the logs as they are now."""
@@ -307,6 +341,17 @@ class TieredOracle(Oracle):
             assert kept >= log.config.retention_bytes >= 0, f"U7: {command} keeps only {kept} bytes"
             self.world.counts["expired"] += 1
 
+    def gives_up(self, node: Node, partition: PartitionId, remote: RemoteLog, row: RemoteObject) -> None:
+        """Check that the leader really lacks a batch of an object that it cannot upload again."""
+        self.world.counts["object given up"] += 1
+        is_partly_gone = row.base < max(remote.start, node.log(partition).log_start_offset, self._start_of(partition))
+        if not is_partly_gone and not (view := self.observe(node, partition)).damaged:
+            batches = self.world.store.objects[object_name(remote.prefix, row)]
+            assert any(view.by_base.get(batch.base) != batch for batch in batches), f"U18: {row} is on the disk"
+
+    def _start_of(self, partition: PartitionId) -> int:
+        return self._checked_starts.get(partition, 0)
+
     def _earlier_start(self, partition: PartitionId, prefix: str) -> int:
         """Return the highest local start that a leader has set before it knew the remote log with this prefix."""
         starts = self.untiered_starts.get(partition, {})
@@ -328,15 +373,15 @@ class TieredOracle(Oracle):
 
     def _check_confirmed(self, node: Node, partition: PartitionId, remote: RemoteLog, step: MoveStart) -> None:
         """A start that an earlier leader has set, and that this one adopts (L16), needs no second confirmation."""
-        log, confirmed = node.log(partition), self.confirmed.get((node.id, partition), {})
-        start = max(log.log_start_offset, remote.start, self._checked_starts.get(partition, 0))
+        log, confirmed = node.log(partition), self.confirmed.get((node.id, partition), ())
+        start = max(log.log_start_offset, remote.start, self._start_of(partition))
         self._checked_starts[partition] = max(start, step.offset)
+        if step.offset > start and (row := remote.object_at(step.offset)) is not None:
+            assert row.base == step.offset, f"U15: broker {node.id} evicts a part of {row}"
         for batch in self.observe(node, partition).by_base.values():
             if start < batch.end <= step.offset and not parse_header(batch.data).is_hole:
                 name = object_name(remote.prefix, remote.object_at(batch.end - 1))
                 assert name in confirmed, f"U15: broker {node.id} evicts {name} without a confirmation"
-                is_own = self.uploaders[name] == (node.id, step.leader_epoch)
-                assert is_own or confirmed[name], f"U15: broker {node.id} evicts the inherited {name} unread"
 
     def committed(self, outcome: Outcome) -> None:
         super().committed(outcome)
@@ -420,7 +465,8 @@ class TieredFaults(Faults):
     def __init__(self, world: TieredWorld) -> None:
         super().__init__(world)
         self.add_frequent(self.change_store_quality)
-        for kind in (self.lower_disk, self.toggle_tiering, self.repeat_command, self.power_cut_many, self.lose_object):
+        self.add_frequent(self.lose_object)
+        for kind in (self.lower_disk, self.toggle_tiering, self.repeat_command, self.power_cut_many):
             if self.rng.random() < 0.5:
                 self.add_frequent(kind)
 
@@ -445,8 +491,12 @@ class TieredFaults(Faults):
         self.world.store.delay = self.rng.choice((0.01, 0.1, 1.0))
 
     def lose_object(self) -> None:
-        if names := list(self.world.store.objects)[-5:]:
-            self.rng.choice((self.world.store.missing, self.world.store.damaged)).add(self.rng.choice(names))
+        """Some objects return, as from a bucket's versions."""
+        store = self.world.store
+        if names := list(store.objects)[-5:]:
+            store.lost.add(name := self.rng.choice(names))
+            if self.rng.random() < 0.3:
+                self.world.after(self.rng.expovariate(1.0), store.lost.discard, name)
 
     def lower_disk(self) -> None:
         if isinstance(node := self.any_node(), TieredNode):
@@ -474,6 +524,7 @@ class TieredFaults(Faults):
         self._write(state.id, rng.choice((0, 5, 60)))
         world.apply_command(FenceBroker(node.id, image.brokers[node.id].incarnation))
         self._write(state.id, 12)
+        self.lose_object()
         world.holds_additions = True
         self._write(state.id, 12)
         for broker in others:
@@ -520,8 +571,11 @@ class TieredFaults(Faults):
             unsent = [b for b in world.oracle.observe(node, state.id).by_base.values() if b.base >= remote.end]
             if sum(len(batch.data) for batch in unsent) >= OBJECT_BYTES:
                 problems.append((state.id, "U4: uploads have stopped"))
-            if node.led.get(state.id) and node.led[state.id].leader.next_eviction(node.now(), node.disk_low, ()):
+            if (led := node.led.get(state.id)) and node.next_eviction(led).reason is not Reason.NOT_DUE:
                 problems.append((state.id, "U15: evictions have stopped"))
+            local = [row for row in remote.objects(log.log_start_offset) if not row.missing]
+            if not all(world.store.has(remote.prefix, row) for row in local):
+                problems.append((state.id, "U18: an object with local records stays lost"))
             if any(object_end(remote.prefix, name) <= remote.start for name in world.store.names(remote.prefix)):
                 problems.append((state.id, "U9: deleted objects remain"))
         return problems

@@ -12,7 +12,7 @@ import sys
 from functools import partial
 
 from flyq.metadata.controller import remote_logs
-from flyq.remote import checked_store, planner, upload
+from flyq.remote import checked_store, eviction, planner, upload
 from flyq.replica.core.leader import Leader
 from flyq.replica.tiering.leader import TieredLeader
 from tests.sim.mutant_runner import Detection, run_mutants, search
@@ -27,8 +27,8 @@ MUTANTS: dict[str, Edit | FunctionEdit] = {
     "u5_deposed_leaders_record": FunctionEdit(
         remote_logs._led_partition, " or state.leader_epoch != command.leader_epoch", ""
     ),
-    "u6_evicts_what_is_not_uploaded": FunctionEdit(
-        planner.local_start, "min(eviction_due(tiers), tiers.remote.end)", "eviction_due(tiers)"
+    "u6_evicts_a_part_of_an_object": FunctionEdit(
+        eviction.decide_eviction, "offset = row.end", "offset = min(row.end, target)"
     ),
     "u7_counts_uploaded_bytes_twice": FunctionEdit(
         planner.retention_start, " if segment.base_offset >= remote.end", ""
@@ -46,8 +46,12 @@ MUTANTS: dict[str, Edit | FunctionEdit] = {
     "u15_evicts_more_than_was_confirmed": Edit(
         TieredLeader, "evict", "min(due.offset, confirmed.offset)", "due.offset"
     ),
-    "u15_evicts_a_lost_object": FunctionEdit(planner.eviction_step, "return row.base, rows", "continue"),
-    "u15_trusts_inherited_objects": Edit(TieredLeader, "next_eviction", "rows, inherited,", "rows, [],"),
+    "u15_evicts_unconfirmed_objects": FunctionEdit(eviction.decide_eviction, "offset, rows)", "offset)"),
+    "u18_nothing_is_repaired": Edit(TieredLeader, "next_repair", "if row is None or", "if True or"),
+    "u18_local_objects_are_given_up": Edit(TieredLeader, "_can_rebuild", "row.base >= max", "row.base > max"),
+    "u18_other_batches_replace_an_object": FunctionEdit(
+        upload.rebuild_object, "    if last_epoch !=", "    return rebuilt\n    if last_epoch !="
+    ),
 }
 
 

@@ -43,6 +43,9 @@ class MemoryBackend:
     async def put(self, name: str, data: Buffer) -> None:
         self.objects[name] = bytes(data)
 
+    async def replace(self, name: str, data: Buffer, temporary_name: str) -> None:
+        await self.put(name, data)
+
     async def get(self, name: str, position: int, length: int) -> Buffer:
         self.gets.append((name, position))
         await self.running.wait()
@@ -55,8 +58,8 @@ class MemoryBackend:
     async def remove(self, name: str) -> None:
         self.objects.pop(name, None)
 
-    async def pages(self, prefix: str) -> AsyncIterator[list[str]]:
-        yield [name for name in self.objects if name.rpartition("/")[0] == prefix]
+    async def pages(self, prefix: str) -> AsyncIterator[dict[str, int]]:
+        yield {name: len(data) for name, data in self.objects.items() if name.rpartition("/")[0] == prefix}
 
     def close(self) -> None:
         pass

@@ -1,34 +1,18 @@
-"""What a leader uploads, evicts and deletes (U4, U6, U7, U12)."""
+"""What a leader uploads and deletes (U4, U6, U7, U12)."""
 
 from __future__ import annotations
 
-from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
 
 from flyq.model.limits import MIB
 from flyq.model.remote_log import RemoteLog, RemoteObject
-from flyq.model.topic_config import parse_topic_config
 from flyq.remote import planner
-from flyq.remote.planner import Tiers, UploadPlanner
+from flyq.remote.planner import UploadPlanner
 from flyq.storage.files.log_types import SegmentInfo
 from flyq.storage.segment.epochs import EpochEntry, LeaderEpochCache
-
-HOUR = 3_600_000
-NOW = 100 * HOUR
-
-
-def tiers(uploaded, segments, *, timestamp=NOW, uploaded_ms=0, disk_low=False, **configs):
-    """Each offset has 1 MiB. `uploaded` and `segments` are lists of boundaries."""
-    remote = RemoteLog("p", 0, 0)
-    for end in uploaded:
-        row = RemoteObject(remote.end, end, timestamp, uploaded_ms or NOW, (end - remote.end) * MIB, 1, 1)
-        remote = remote.with_object(row, (), False)
-    end = segments[-1]
-    infos = [SegmentInfo(a, b, (b - a) * MIB, timestamp, b < end) for a, b in pairwise(segments)]
-    values = {"remote.storage.enable": "true"} | {key.replace("_", "."): str(value) for key, value in configs.items()}
-    return Tiers(remote, parse_topic_config(values), infos, end, end, disk_low, NOW)
+from tests.support.storage.tiers import HOUR, NOW, tiers
 
 
 def test_bytes_that_are_in_both_tiers_count_once():
@@ -48,15 +32,9 @@ def test_records_do_not_expire_because_the_clock_was_slow_at_their_upload():
     assert planner.retention_start(tiers([16], [0, 20], timestamp=NOW + 9 * HOUR, **slow)) == 16
 
 
-def test_a_restore_evicts_but_does_not_delete():
+def test_a_restore_does_not_delete():
     restoring = tiers([16, 32], [0, 20, 40], timestamp=1, uploaded_ms=1, retention_ms=HOUR, restore_incomplete="true")
-    assert (planner.retention_start(restoring), planner.local_start(restoring, is_uploading=False)) == (0, 20)
-
-
-def test_a_due_segment_is_evicted_in_part_only_once_its_uploads_have_ended():
-    due = tiers([16, 32], [0, 20, 34, 35], local_retention_bytes=0)
-    assert [planner.local_start(due, is_uploading=flag) for flag in (True, False)] == [20, 32]
-    assert planner.local_start(tiers([16, 32], [0, 50], disk_low=True), is_uploading=True) == 32
+    assert planner.retention_start(restoring) == 0
 
 
 @pytest.mark.parametrize(("end", "local_ms", "uploads"), [(16, -1, True), (15, -1, False), (4, 1, True), (3, 1, False)])
@@ -118,6 +96,17 @@ def test_a_backfill_waits_no_longer_than_a_segment_would():
     assert [planner.retention_start(tiers([16], [0, 20], segment_ms=ms, **uploaded)) for ms in (1000, 3000)] == [16, 0]
 
 
+@pytest.mark.parametrize(
+    ("start", "end", "epochs", "stale_end"),
+    [(21, 30, [(1, 0)], 20), (0, 30, [(4, 25)], 20), (0, 25, [(1, 0), (4, 28)], 25)],
+)
+def test_a_stale_tail_lies_within_the_log_and_begins_at_the_uploads(start, end, epochs, stale_end):
+    remote = RemoteLog("p", 0, 0).with_object(RemoteObject(0, 20, 0, 0, 1, 1, 1), [(3, 0)], False)
+    cache = LeaderEpochCache(None, "", tuple(EpochEntry(*pair) for pair in epochs))
+    log = SimpleNamespace(log_start_offset=start, log_end_offset=end, leader_epochs=cache)
+    assert planner.stale_tail_end(log, remote) == stale_end
+
+
 def test_the_size_limit_applies_without_a_time_limit():
     assert planner.retention_start(tiers([16, 32], [0, 32, 50], retention_ms=-1, retention_bytes=30 * MIB)) == 16
 
@@ -132,40 +121,4 @@ def test_the_size_limit_applies_without_a_time_limit():
     ],
 )
 def test_only_a_local_limit_that_is_exceeded_evicts(limits, due):
-    assert planner.eviction_due(tiers([30], [0, 10, 20, 30, 40], timestamp=NOW - 2 * HOUR, **limits)) == due
-
-
-@pytest.mark.parametrize(
-    ("start", "target", "options", "offset", "ends"),
-    [
-        (0, 48, {}, 48, [16, 32, 48]),
-        (16, 32, {}, 32, [32]),
-        (20, 33, {}, 33, [32, 48]),
-        (0, 48, {"lost": [(16, 32)]}, 16, [16]),
-        (32, 48, {"lost": [(16, 32)]}, 48, [48]),
-        (0, 48, {"lost": [(16, 32)], "holes_from": 16}, 48, [16]),
-        (0, 48, {"lost": [(16, 32)], "holes_from": 17}, 16, [16]),
-        (20, 48, {"lost": [(16, 32)], "holes_from": 20}, 48, []),
-    ],
-)
-def test_an_eviction_needs_the_objects_of_its_records(start, target, options, offset, ends):
-    found, rows = planner.eviction_step(tiers([16, 32, 48], [0, 50]), start, target, **{"lost": (), **options})
-    assert (found, [row.end for row in rows]) == (offset, ends)
-
-
-def test_a_small_eviction_spans_segments():
-    assert planner.eviction_step(tiers([2, 4, 6], [0, 2, 4, 6]), 0, 6, ())[0] == 6
-
-
-def test_an_eviction_stops_at_lost_rows():
-    both = tiers([16], [0, 50])
-    remote = both.remote.with_object(RemoteObject(16, 32, 0, 0, 0, 0, 0), (), False)
-    assert planner.eviction_step(both._replace(remote=remote), 0, 32, ())[0] == 16
-
-
-@pytest.mark.parametrize("limit", ["STEP_OBJECTS", "STEP_BYTES"])
-@pytest.mark.parametrize(("target", "offset"), [(48, 20), (18, 18)])
-def test_a_large_eviction_proceeds_by_segments(monkeypatch, limit, target, offset):
-    monkeypatch.setattr(planner, limit, 1)
-    found, rows = planner.eviction_step(tiers([16, 32, 48], [0, 20, 40, 50]), 0, target, ())
-    assert (found, len(rows)) == (offset, 2)
+    assert planner.local_limit_offset(tiers([30], [0, 10, 20, 30, 40], timestamp=NOW - 2 * HOUR, **limits)) == due

@@ -154,7 +154,7 @@ async def proposals(log, remote):
     bench, propose = log.bench, AsyncMock()
     logs = PersistentMap([] if remote is None else [(log.partition.id, remote)])
     bench.driver.shared.set_image(replay(bench.image, 1, RemoteChanged(RemoteImage("store", logs))))
-    tiering = Tiering(bench.context, bench.driver, Mock(), Mock(), propose, Mock(), 60, Mock(return_value=None))
+    tiering = Tiering(bench.context, bench.driver, Mock(), Mock(), propose, Mock(), 60, Mock(lost_objects=lambda _: ()))
     led = tiering._current(log.partition)
     tiering._visit(led)
     await asyncio.wait([led.command])

@@ -1,4 +1,4 @@
-"""U15: a leader evicts records only once the store has just confirmed their objects."""
+"""A leader evicts records only once the store has just confirmed their objects (U15), and repairs those (U18)."""
 
 import asyncio
 from types import SimpleNamespace
@@ -8,13 +8,14 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
-from flyq.model.errors import NotAvailable
-from flyq.model.messages.remote import BEYOND_END, MISSING, RemoteFault
+from flyq.model.errors import NotAvailable, NotLeader
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_name
 from flyq.remote import checked_store
 from flyq.remote.checked_store import CheckedStore
-from flyq.remote.planner import Eviction
+from flyq.remote.eviction import Evictable, Eviction, Reason, StoreStatus
+from flyq.remote.store_check import LeaderState
 from flyq.replica.tiering import driver as tiering
+from flyq.replica.tiering.leader import RepairJob
 from flyq.replica.tiering.verification import Verifier
 from tests.support.storage.remote_objects import MemoryBackend, encoded, stored_batch
 from tests.support.waiting import until
@@ -31,7 +32,7 @@ class World:
     """Three objects of two blocks each, which a leader is about to evict."""
 
     def __init__(self):
-        self.backend, self.log, self.intact = MemoryBackend(), RemoteLog("p", 0, 0), set()
+        self.backend, self.log = MemoryBackend(), RemoteLog("p", 0, 0)
         self.objects = self.backend.objects
         self.objects["markers/id"] = b"id"
         for base in (0, 2, 4):
@@ -42,7 +43,7 @@ class World:
         self.store = CheckedStore(ObjectStore("memory", self.backend), lambda: "id")
         image = SimpleNamespace(remote_log=lambda _: self.log)
         self.verifier = Verifier(self.store, None, lambda: image, self.barrier, Mock())
-        self.verifier._state_of = lambda _: lambda: (self.log, 6)
+        self.verifier._state_of = lambda *_: lambda: LeaderState(self.log, 0, 6)
 
     def damage(self, kind):
         """Damage the second object, and return a function that repairs it."""
@@ -51,10 +52,14 @@ class World:
             self.objects[name] = data
         return lambda: self.objects.update({name: original})
 
-    async def confirm(self, *, inherited=False, urgent=False, prefix="p"):
-        self.backend.gets.clear()
-        eviction = Eviction(prefix, 6, self.rows, self.rows * inherited, urgent)
-        return await self.verifier.confirm("partition", eviction, self.intact)
+    async def confirm(self):
+        return await self.verifier.confirm("partition", "p", self.rows)
+
+    async def is_intact(self):
+        return await self.verifier.is_intact("partition", "p", self.rows[1])
+
+    def lost(self):
+        return sorted(row.base for row in self.verifier.lost_objects("partition"))
 
     def blocks_read(self):
         return sum(name.startswith("p/") and position < self.rows[0].size for name, position in self.backend.gets)
@@ -71,23 +76,40 @@ def world(monkeypatch):
     return World()
 
 
-@pytest.mark.parametrize("urgent", [False, True])
 @pytest.mark.parametrize("kind", DAMAGE)
-@pytest.mark.parametrize("inherited", [False, True])
-async def test_a_loss_is_found_before_the_eviction_and_a_repair_ends_it(world, inherited, kind, urgent):
-    repair, is_visible = world.damage(kind), inherited or kind != "block"
-    assert await world.confirm(inherited=inherited, urgent=urgent) != is_visible
-    assert world.verifier.lost_ranges("partition") == [(2, 4)] * is_visible
+async def test_an_index_shows_any_loss_but_a_damaged_block(world, kind):
+    world.damage(kind)
+    is_visible = kind != "block"
+    assert await world.confirm() != is_visible and world.blocks_read() == 0
+    assert world.lost() == [2] * is_visible
+
+
+@pytest.mark.parametrize("kind", DAMAGE)
+async def test_a_loss_ends_only_when_the_whole_object_is_read(world, kind):
+    repair, verified = world.damage(kind), world.verifier._verified("partition", world.log)
+    assert not await world.is_intact()
+    await world.confirm()
+    assert world.lost() == [2]
     repair()
-    assert await world.confirm(inherited=inherited) and not world.verifier.lost_ranges("partition")
+    verified.due_at = 99
+    assert await world.is_intact() and not world.lost() and verified.due_at == 0
 
 
-async def test_only_inherited_objects_are_read_whole_and_only_once(world):
-    assert await world.confirm() and world.blocks_read() == 0
-    assert await world.confirm(inherited=True) and world.blocks_read() == 6
-    assert await world.confirm(inherited=True) and world.blocks_read() == 0
+@pytest.mark.parametrize("kind", DAMAGE)
+async def test_a_comparison_notices_an_object_that_has_returned(world, kind):
+    repair, verified = world.damage(kind), world.verifier._verified("partition", world.log)
+    await world.is_intact()
+    await world.verifier._compare(world.verifier._state_of(), verified)
+    assert world.lost() == [2]
+    repair()
+    await world.verifier._compare(world.verifier._state_of(), verified)
+    assert not world.lost()
+
+
+async def test_a_deleted_object_is_not_lost(world):
     world.damage("missing")
-    assert not await world.confirm(inherited=True)
+    world.log = world.log.with_start(4)
+    assert await world.is_intact() and not world.lost()
 
 
 async def test_only_a_loss_asks_for_a_comparison(world):
@@ -98,23 +120,20 @@ async def test_only_a_loss_asks_for_a_comparison(world):
 
 
 async def test_the_objects_of_an_earlier_remote_log_confirm_nothing(world):
-    assert not await world.confirm(prefix="earlier")
+    partition = Mock(leader_epoch=1)
+    image = Mock(remote_log=lambda _: world.log, partition=lambda _: partition)
+    verifier = Verifier(world.store, None, lambda: image, world.barrier, Mock(get=lambda _: partition))
+    assert await verifier.confirm("partition", "p", world.rows)
+    with pytest.raises(NotLeader):
+        await verifier.confirm("partition", "earlier", world.rows)
 
 
-async def test_only_an_urgent_eviction_trusts_a_store_that_is_out(world):
-    await world.check(ConnectionRefusedError())
-    with pytest.raises(StoreUnavailable):
-        await world.confirm()
-    assert await world.confirm(urgent=True, inherited=True)
-
-
-async def test_a_loss_that_could_not_be_confirmed_still_counts_in_an_outage(world):
-    world.damage("block")
+async def test_a_loss_that_could_not_be_confirmed_still_counts(world):
+    world.damage("missing")
     world.barrier.side_effect = NotAvailable("no controller")
     with pytest.raises(NotAvailable):
-        await world.confirm(inherited=True)
-    await world.check(ConnectionRefusedError())
-    assert not await world.confirm(urgent=True)
+        await world.confirm()
+    assert world.lost() == [2]
 
 
 async def test_a_failed_request_does_not_hide_a_damaged_block(world):
@@ -127,126 +146,153 @@ async def test_a_failed_request_does_not_hide_a_damaged_block(world):
         return await get(name, position, length)
 
     world.backend.get = fail_other_blocks
-    with pytest.raises(StoreUnavailable):
-        await world.confirm(inherited=True)
-    assert world.verifier.lost_ranges("partition") == [(2, 4)]
+    assert not await world.is_intact() and world.lost() == [2]
 
 
-async def test_a_store_that_has_lacked_the_marker_is_not_out_until_it_has_had_it_again(world):
+async def test_a_store_that_has_lacked_the_marker_is_not_unreachable_until_it_has_had_it_again(world):
     del world.objects["markers/id"]
     for error in (None, ConnectionRefusedError()):
         await world.check(error)
-        with pytest.raises(StoreUnavailable):
-            await world.confirm(urgent=True)
+        assert world.store.status is StoreStatus.FAILING
     world.objects["markers/id"], world.backend.error = b"id", None
     await world.store.check(0)
-    assert not world.store.is_out
+    assert world.store.status is StoreStatus.AVAILABLE
     await world.check(ConnectionRefusedError())
-    assert world.store.is_out
+    assert world.store.status is StoreStatus.UNREACHABLE
 
 
 def test_an_outage_begins_once_checks_have_failed_for_a_while():
     store, error, found = CheckedStore(None, str), StoreUnavailable("refused"), []
     for sent_at, result in enumerate((error, error, error, None, error)):
         store._note(result, sent_at, sent_at + 0.5)
-        found.append((store.is_out, store._checked_at))
+        found.append((store.is_unreachable, store._checked_at))
     assert found == [(False, 0.5), (False, 1.5), (True, 2.5), (False, 3), (False, 4.5)]
 
 
-def test_comparisons_and_reads_both_report_lost_objects(world):
-    faults = [RemoteFault(MISSING, 0, 2, 1, "name"), RemoteFault(BEYOND_END, 6, 8, 1, "name")]
-    world.verifier._verified("partition", world.log).findings.listed = faults
+async def test_comparisons_and_reads_both_report_lost_objects(world):
+    world.verifier._verified("partition", world.log).findings.listed_lost = {world.rows[0]}
     world.verifier._reader = Mock(damaged_rows=lambda prefix: world.rows[2:])
-    assert world.verifier.lost_ranges("partition") == [(0, 2), (4, 6)]
+    assert world.lost() == [0, 4]
+    await world.is_intact()
+    world.verifier._reader.forget_damage.assert_called_once_with("p", world.rows[1])
     world.log = None
-    assert world.verifier.lost_ranges("partition") == []
+    assert world.lost() == []
 
 
-def driver(*due, problem="", is_out=False):
-    """Return a `Tiering`, and a partition whose decisions are `due` and then none."""
-    store, verifier = SimpleNamespace(problem=problem, is_out=is_out), Mock(confirm=AsyncMock())
-    made = tiering.Tiering(Mock(), Mock(runner=AsyncMock()), Mock(), store, Mock(), Mock(), 1, verifier)
-    led = tiering._Led(Mock(), Mock(next_eviction=Mock(side_effect=[*due, None])))
+def driver(*due):
+    """Return a `Tiering`, and a partition that has the first of the decisions `due` until it is applied."""
+    store = Mock(is_unreachable=False, replace=AsyncMock())
+    verifier = Mock(confirm=AsyncMock(), is_intact=AsyncMock())
+    context = Mock(run_maintenance=AsyncMock(side_effect=lambda read: read()))
+    made = tiering.Tiering(context, Mock(runner=AsyncMock()), Mock(), store, Mock(), Mock(), 1, verifier)
+    decisions = [*due, Eviction(Reason.NOT_DUE)]
+    leader = Mock(next_eviction=lambda *_: decisions[0], not_rebuildable=set())
+    leader.evict.side_effect = lambda *_: decisions.pop(0)
+    led = tiering._LedPartition(Mock(topic="orders"), leader)
     made._led[led.partition.id] = led
     return made, led
 
 
-@pytest.mark.parametrize(
-    ("problem", "is_out", "rows", "urgent", "starts"),
-    [
-        ("", False, ["row"], False, True),
-        ("down", True, ["row"], True, True),
-        ("down", False, [], False, True),
-        ("down", True, ["row"], False, False),
-        ("no marker", False, ["row"], True, False),
-    ],
-)
-def test_no_confirmation_is_attempted_that_must_fail(problem, is_out, rows, urgent, starts):
-    made, led = driver(Eviction("p", 2, rows, [], urgent), problem=problem, is_out=is_out)
-    assert (made._next_eviction(led) is not None) == starts
-    assert made._next_eviction(led) is None
+DUE = Eviction(Reason.LOW_DISK, "p", 2, ["row"])
+
+
+async def test_an_eviction_without_rows_needs_no_store():
+    made, led = driver(DUE._replace(rows=()))
+    await made._evict_all(led)
+    assert led.leader.evict.call_count == 1 and not made._verifier.confirm.called
 
 
 async def test_only_a_confirmed_eviction_is_applied_and_repeated_failures_are_reported(monkeypatch):
-    attempts, reported = [Eviction("p", offset, ["row"], [], False) for offset in range(5)], []
-    made, led = driver(*attempts)
+    reported = []
+    made, led = driver(DUE)
     made._verifier.confirm.side_effect = [False, *[StoreUnavailable("refused")] * 3, True]
     monkeypatch.setattr(asyncio, "sleep", AsyncMock(side_effect=lambda _: reported.append(made.eviction_problems())))
     await made._evict_all(led)
-    assert [call.args[0] for call in led.leader.evict.call_args_list] == attempts[-1:]
+    assert (made._verifier.confirm.call_count, led.leader.evict.call_count) == (5, 1)
     assert reported == [{}, {}, {}, {led.partition.id: "refused"}] and not made.eviction_problems()
 
 
 @pytest.mark.parametrize("change", ["outage", "leader"])
 async def test_a_confirmation_that_hangs_is_given_up_once_it_is_of_no_use(monkeypatch, change):
     monkeypatch.setattr(tiering, "_CONFIRM_AGAIN_SECONDS", 0)
-    due, ended = Eviction("p", 2, ["row"], ["row"], True), []
-    made, led = driver(*[due] * (2 if change == "outage" else 1))
+    ended = []
+    made, led = driver()
 
     async def confirm(*_):
-        if made._store.is_out:
-            return True
-        made._store.is_out, led.leader.is_current = change == "outage", change != "leader"
+        made._store.is_unreachable, led.leader.is_current = change == "outage", change != "leader"
         try:
             await asyncio.Event().wait()
         finally:
             ended.append(change)
 
     made._verifier.confirm = confirm
-    await asyncio.wait_for(made._evict_all(led), 5)
-    assert ended == [change] and led.leader.evict.call_count == (change == "outage")
+    assert not await asyncio.wait_for(made._confirm(led, DUE), 5) and ended == [change]
 
 
-async def test_a_confirmation_that_is_given_up_keeps_the_damage_that_it_has_seen(world):
-    world.damage("block")
-    get = world.backend.get
-
-    async def hold_other_blocks(name, position, length):
-        if 0 < position < world.rows[0].size:
-            await asyncio.Event().wait()
-        return await get(name, position, length)
-
-    world.backend.get = hold_other_blocks
-    confirmation = asyncio.create_task(world.confirm(inherited=True))
-    await until(lambda: world.blocks_read() == 3)
-    confirmation.cancel()
-    await world.check(ConnectionRefusedError())
-    assert not await world.confirm(urgent=True)
+async def test_a_partition_whose_evictions_fail_leaves_a_low_disk_to_the_others():
+    made, failing = driver()
+    made._led["other"] = other = tiering._LedPartition(Mock(), Mock())
+    for timestamp, (key, led) in enumerate(made._led.items()):
+        led.leader.evictable.return_value = [Evictable(timestamp, key, [1], 5, 10)]
+    offsets = []
+    for shortfalls, failing.eviction_failures in (({1: 1}, 0), ({1: 1}, 1), ({}, 1)):
+        await made.free_space(shortfalls)
+        offsets.append((failing.leader.low_disk_offset, other.leader.low_disk_offset))
+    assert offsets == [(5, 0), (5, 5), (0, 0)]
 
 
-async def test_a_damaged_object_is_read_whole_again_if_the_findings_are_gone(world):
-    world.damage("block")
-    assert not await world.confirm(inherited=True)
-    world.verifier._logs.clear()
-    assert not await world.confirm(inherited=True)
+ROW = RemoteObject(2, 4, 0, 0, 1, 1, 1)
 
 
-@pytest.mark.parametrize("inherited", [False, True])
-async def test_waiting_confirmations_start_no_tasks_and_skip_deleted_objects(world, inherited):
+@pytest.mark.parametrize(
+    ("is_intact", "rebuilt", "is_replaced"),
+    [([True], Mock(), False), ([False], None, False), ([False, True], Mock(), True)],
+)
+async def test_only_a_lost_object_that_could_be_rebuilt_is_replaced(is_intact, rebuilt, is_replaced):
+    made, led = driver()
+    made._verifier.is_intact.side_effect = is_intact
+    await made._repair(led, RepairJob("p", ROW, lambda: rebuilt))
+    assert made._store.replace.called == made._on_abandoned.called == is_replaced
+    assert (ROW in led.leader.not_rebuildable) == (rebuilt is None)
+
+
+@pytest.mark.parametrize(("remote", "is_retired"), [(None, True), (Mock(prefix="q"), True), (Mock(prefix="p"), False)])
+def test_an_upload_to_a_retired_prefix_is_removed(remote, is_retired):
+    made, led = driver()
+    led.leader.remote = remote
+    made._report_if_retired(led, "p")
+    assert made._on_abandoned.called == is_retired
+
+
+async def test_a_slow_confirmation_is_awaited(monkeypatch):
+    async def confirm(*_):
+        for _ in range(20):
+            await asyncio.sleep(0)
+        return True
+
+    monkeypatch.setattr(tiering, "_CONFIRM_AGAIN_SECONDS", 0)
+    made, led = driver()
+    made._verifier.confirm = confirm
+    assert await made._confirm(led, DUE)
+
+
+async def test_a_repair_that_the_store_ignores_is_reported_and_repeated(monkeypatch):
+    reported = []
+    made, led = driver()
+    led.leader.next_repair.side_effect = [RepairJob("p", ROW, Mock())] * 2 + [None]
+    made._verifier.is_intact.side_effect = [False, False, False, True]
+    monkeypatch.setattr(
+        asyncio, "sleep", AsyncMock(side_effect=lambda _: reported.extend(made.upload_problems().values()))
+    )
+    await made._repair_all(led)
+    assert len(reported) == 1 and "is still missing or damaged" in reported[0] and not made.upload_problems()
+
+
+async def test_waiting_confirmations_start_no_tasks_and_skip_deleted_objects(world):
     await world.store.check()
     world.backend.running.clear()
-    eviction, before = Eviction("p", 6, world.rows, world.rows * inherited, False), len(asyncio.all_tasks())
-    waiting = asyncio.gather(*(world.verifier.confirm(number, eviction, set()) for number in range(200)))
+    before = len(asyncio.all_tasks())
+    waiting = asyncio.gather(*(world.verifier.confirm(number, "p", world.rows) for number in range(200)))
     await until(lambda: len(world.backend.gets) > 1)
     assert len(asyncio.all_tasks()) - before < 300
     world.log = replace(world.log, start=4)

@@ -1,4 +1,6 @@
-"""What one decision of a tiered partition's leader evicts and proposes (U2, U6, U7, U12, U15)."""
+"""What one decision of a tiered partition's leader evicts, repairs and proposes (U2, U6, U7, U12, U15, U18)."""
+
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -14,12 +16,15 @@ from flyq.metadata.image.records import RemoteChanged
 from flyq.metadata.image.remote_image import RemoteImage
 from flyq.metadata.image.replay import replay
 from flyq.model.remote_log import RemoteLog, RemoteObject
+from flyq.records.object_format import ObjectWriter
+from flyq.remote.eviction import Reason, StoreStatus
 from flyq.remote.planner import would_reuse_offsets
+from flyq.remote.upload import rebuild_object
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.lease import EndlessLease
 from flyq.replica.tiering.leader import TieredLeader
+from flyq.storage.files.log_types import ReadResult
 from tests.support.replica.replicas import TP, Bench
-from tests.support.storage.remote_objects import encoded, stored_batch
 
 
 class Tiered(Bench):
@@ -41,17 +46,22 @@ class Tiered(Bench):
     def configure(self, **changes):
         self.replica.configure(replace(self.log.config, **changes), self.now)
 
-    def decide(self, remote, *, disk_low=False, confirms=True):
+    def apply_remote(self, remote):
         logs = PersistentMap([] if remote is None else [(TP, remote)])
         self.shared.set_image(replay(self.shared.image, 99, RemoteChanged(RemoteImage("store", logs))))
+
+    def decide(self, remote, *, disk_low=False, confirms=True):
+        self.apply_remote(remote)
         command = self.leader.advance(self.now, disk_low)
         if confirms and (due := self.due(disk_low)) is not None:
-            self.leader.evict(due, self.now, disk_low, ())
+            self.leader.evict(due, due, self.now)
         self.run()
         return command
 
     def due(self, disk_low=True, lost=()):
-        return self.leader.next_eviction(self.now, disk_low, lost)
+        self.leader.low_disk_offset = 99 if disk_low else 0
+        found = self.leader.next_eviction(self.now, disk_low, StoreStatus.AVAILABLE, lost)
+        return found if found.reason.evicts else None
 
     def uploaded(self, end, *, epochs=((1, 0),), age_ms=0):
         time_ms = self.now.wall_ms - age_ms
@@ -75,25 +85,18 @@ def test_an_eviction_passes_neither_the_uploads_nor_the_high_watermark(committed
     assert bench.log.log_start_offset == start
 
 
-@pytest.mark.parametrize(("committed", "start"), [(4, 3), (1, 1)])
-def test_a_low_disk_evicts_what_is_uploaded_and_committed_once_it_is_confirmed(committed, start):
-    bench = Tiered(committed)
+def test_a_low_disk_evicts_what_is_uploaded_once_it_is_confirmed():
+    bench = Tiered()
     assert bench.decide(bench.uploaded(3), disk_low=True, confirms=False) is None
     assert bench.log.log_start_offset == 0 and bench.due(disk_low=False) is None
     due = bench.due()
-    assert due.offset == start and due.is_urgent
-    bench.leader.evict(due, bench.now, True, ())
+    assert (due.offset, due.reason) == (3, Reason.LOW_DISK)
+    assert [it.end for it in bench.leader.evictable(bench.now, ())] == [3]
+    bench.leader.evict(due, due, bench.now)
     bench.leader.advance(bench.now, True)
     assert bench.due() is None
     bench.run()
-    assert bench.log.log_start_offset == start
-
-
-def test_an_eviction_by_the_local_limits_is_not_urgent(monkeypatch):
-    bench = Tiered()
-    monkeypatch.setattr("flyq.remote.planner.eviction_due", lambda tiers: 3)
-    bench.decide(bench.uploaded(3), confirms=False)
-    assert not bench.due(disk_low=False).is_urgent
+    assert bench.log.log_start_offset == 3
 
 
 def test_records_that_have_left_the_log_are_not_evicted_again():
@@ -109,23 +112,107 @@ def two_objects(bench):
 
 @pytest.mark.parametrize(
     ("change", "lost", "start"),
-    [({}, [], 4), ({"offset": 2}, [], 2), ({"prefix": "earlier"}, [], 0), ({}, [(2, 4)], 2), ({}, [(0, 2)], 0)],
+    [({}, [], 4), ({"offset": 2}, [], 2), ({"prefix": "earlier"}, [], 0), ({}, [1], 2), ({}, [0], 0)],
 )
 def test_only_what_is_both_confirmed_and_still_due_is_evicted(change, lost, start):
     bench = Tiered()
-    bench.decide(two_objects(bench), confirms=False)
-    bench.leader.evict(bench.due()._replace(**change), bench.now, True, lost)
+    bench.decide(remote := two_objects(bench), confirms=False)
+    rows = list(remote.objects())
+    confirmed = bench.due()._replace(**change)
+    due = bench.leader.next_eviction(bench.now, True, StoreStatus.AVAILABLE, [rows[number] for number in lost])
+    bench.leader.evict(confirmed, due, bench.now)
     bench.run()
     assert bench.log.log_start_offset == start
 
 
-def test_the_objects_before_a_leaders_first_upload_are_inherited():
+def real_objects(bench, *, epoch=1):
+    """Return a remote log with the offsets 0 to 1 and 2 to 3, and the bytes of its objects by row."""
+    remote, objects = RemoteLog("p", 0, 0), {}
+    for base in (0, 2):
+        writer = ObjectWriter()
+        writer.add(bench.log.read(base, 10_000, base + 2).data, None)
+        made = writer.finish()
+        row = RemoteObject(base, base + 2, bench.now.wall_ms, bench.now.wall_ms, made.size, made.index_size, base)
+        remote, objects[row] = remote.with_object(row, ((epoch, base),), False), made.data
+    return remote, objects
+
+
+def test_a_lost_object_is_rebuilt_with_the_same_bytes(monkeypatch):
+    monkeypatch.setattr("flyq.remote.upload._READ_BYTES", 1)
     bench = Tiered()
-    bench.decide(remote := two_objects(bench), confirms=False)
-    assert bench.due().inherited == list(remote.objects())
-    for earlier in (bench.uploaded(2), remote):
-        bench.leader.addition(earlier, encoded([stored_batch(earlier.end)], 1), bench.now)
-    assert [row.end for row in bench.due().inherited] == [2]
+    remote, objects = real_objects(bench)
+    assert bench.leader.next_repair(objects) is None and bench.leader.blocking_object(objects) is None
+    assert not bench.leader.evictable(bench.now, ())
+    bench.decide(remote)
+    assert bench.leader.next_repair(()) is None and bench.leader.blocking_object(objects) is None
+    assert bench.leader.next_repair(objects).row.base == 0
+    assert {row: bench.leader.next_repair([row]).read().data for row in objects} == objects
+
+
+@pytest.mark.parametrize(("epoch", "change"), [(2, {}), (1, {"size": 1}), (1, {"index_size": 1})])
+def test_other_batches_do_not_replace_an_object(epoch, change):
+    bench = Tiered()
+    remote, objects = real_objects(bench, epoch=epoch)
+    bench.decide(remote)
+    row = min(objects)._replace(**change)
+    assert bench.leader.next_repair([row]).read() is None
+    bench.leader.not_rebuildable.add(row)
+    assert bench.leader.next_repair([row]) is None and bench.leader.blocking_object([row]) == row
+
+
+def test_a_batch_that_extends_beyond_an_object_does_not_rebuild_it():
+    log = Mock(read=lambda offset, *_: ReadResult(b"", offset, offset))
+    assert rebuild_object(log, RemoteLog("p", 0, 0), RemoteObject(0, 2, 0, 0, 1, 1, 1)) is None
+
+
+@pytest.mark.parametrize("later", [None, RemoteLog("later", 0, 0)])
+def test_the_decisions_for_a_retired_remote_log_are_not_repeated(later):
+    bench = Tiered()
+    bench.decide(bench.uploaded(2))
+    assert bench.leader.is_current
+    bench.apply_remote(later)
+    assert not bench.leader.is_current
+
+
+def test_only_an_object_that_continues_the_current_remote_log_is_recorded():
+    bench = Tiered()
+    command = AddRemoteObject(*TP, 1, "p", RemoteObject(2, 4, 0, 0, 1, 1, 1))
+    for remote, expected in ((None, False), (bench.uploaded(3), False), (bench.uploaded(2), True)):
+        bench.apply_remote(remote)
+        assert bench.leader.can_record(command) == expected
+    bench.apply_state(leader_epoch=2)
+    assert not bench.leader.can_record(command)
+
+
+def test_a_repair_waits_for_the_last_stable_offset():
+    bench = Tiered(committed=3)
+    remote, objects = real_objects(bench)
+    bench.decide(remote)
+    assert bench.leader.next_repair([max(objects)]) is None and bench.leader.blocking_object(objects) is None
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize(("start", "blocks"), [(1, True), (2, False)])
+def test_only_an_object_that_is_partly_on_the_disks_blocks_evictions(is_deleted, start, blocks):
+    bench = Tiered()
+    remote, objects = real_objects(bench)
+    if not is_deleted:
+        bench.log.advance_log_start(start)
+    bench.apply_remote(remote.with_start(start) if is_deleted else remote)
+    assert bench.leader.next_repair(objects).row == max(objects)
+    assert bench.leader.blocking_object(objects) == (min(objects) if blocks else None)
+
+
+@pytest.mark.parametrize("transactional", [False, True])
+def test_a_log_that_lacks_uploaded_offsets_repairs_only_objects_without_transactions(transactional):
+    bench = Tiered()
+    remote, objects = real_objects(bench)
+    beyond = RemoteObject(4, 9, 0, 0, 100, 1, 3)
+    bench.apply_remote(replace(remote, transactional=transactional))
+    assert bench.leader.next_repair(objects) is not None
+    bench.apply_remote(remote.with_object(beyond, (), transactional))
+    assert (bench.leader.next_repair(objects) is None) == transactional
+    assert bench.leader.blocking_object([beyond]) is None and not bench.leader.evictable(bench.now, ())
 
 
 CHANGES = {
@@ -142,6 +229,10 @@ def test_nothing_is_evicted_or_deleted_by_an_outdated_leader_or_configuration(ch
     bench = Tiered()
     CHANGES[change](bench)
     assert bench.leader.is_current == (change not in ("next epoch", "replica removed"))
+    bench.apply_remote(bench.uploaded(2))
+    rows = [RemoteObject(base, 2, 0, 0, 1, 1, 1) for base in (-1, 0)]
+    assert bench.leader.next_repair(rows) is None and bench.leader.blocking_object(rows) is None
+    assert not bench.leader.evictable(bench.now, ())
     assert bench.decide(bench.uploaded(2, age_ms=10**10), disk_low=True) is None
     assert bench.log.log_start_offset == 0
 
@@ -171,10 +262,12 @@ def test_skipping_offsets_ends_with_a_confirmation_of_the_records_that_the_log_h
         bench.ack(follower, 9)
     bench.decide(remote, confirms=False)
     due = bench.due(disk_low=False)
-    assert (due.offset, [row.end for row in due.rows], due.is_urgent) == (9, [2, 4], True)
+    assert (due.offset, [row.end for row in due.rows], due.reason) == (9, [2, 4], Reason.SKIPPED_OFFSETS)
     assert bench.log.log_start_offset == 0
     bench.decide(replace(remote, epochs=((1, 0),)), confirms=False)
     assert [row.end for row in bench.due().rows] == [2, 4, 9]
+    bench.leader.not_rebuildable.add(last := bench.due().rows[-1])
+    assert bench.leader.blocking_object([last]) == last
 
 
 def test_records_of_an_older_epoch_do_not_continue_the_uploads():
