@@ -68,11 +68,13 @@ class Remover:
         """Run until cancelled. `led` returns the tiered partitions that this broker leads."""
         while True:
             await asyncio.sleep(_POLL_SECONDS)
-            problem = await self._obstacle() or await self._poll(led())
-            problem = problem and f"objects are not removed from the remote store: {problem}"
-            if problem and not self.problem:
-                _log.warning("%s", problem)
-            self.problem = problem
+            self._report(await self._obstacle() or await self._poll(led()))
+
+    def _report(self, reason: str) -> None:
+        problem = reason and f"objects are not removed from the remote store: {reason}"
+        if problem and not self.problem:
+            _log.warning("%s", problem)
+        self.problem = problem
 
     async def _poll(self, led: Collection[PartitionId]) -> str:
         """Return the first problem, if any. A prefix that fails does not keep others from their turn."""
