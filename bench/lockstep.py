@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from operator import truediv
 from pathlib import Path
 from statistics import median
@@ -29,6 +29,7 @@ from bench.headline.meter import verify
 from bench.headline.plan import Row, Setup
 from bench.lockstep_waves import VALUE, FetchWaves, KafkaWaves, Login, NativeWaves, Waves
 from bench.options import Options
+from bench.process import set_cores
 from bench.significance import PairedRun, compare_runs
 from bench.source_tree import ROOT, CannotCompare
 from bench.table import text_table
@@ -53,11 +54,8 @@ print(f"{a.__file__.rsplit('/', 2)[0]}, Python {platform.python_version()}, acce
 
 
 def use_one_core(pids: Sequence[int]) -> None:
-    """Cores differ in speed from moment to moment. New threads inherit the setting."""
-    core = {max(os.sched_getaffinity(0))}
-    for thread in (thread for pid in pids for thread in Path(f"/proc/{pid}/task").iterdir()):
-        with suppress(ProcessLookupError):
-            os.sched_setaffinity(int(thread.name), core)
+    """Cores differ in speed from moment to moment."""
+    set_cores(pids, {max(os.sched_getaffinity(0))})
 
 
 async def _open_partitions(brokers: FlyqCluster, topic: str, partitions: int) -> dict[int, int]:
@@ -124,7 +122,7 @@ def describe(options: Options) -> str:
     return result.stdout.strip()
 
 
-def comparison_parser(module: str, subject: str, rows: Collection[str]) -> argparse.ArgumentParser:
+def comparison_parser(module: str, subject: str, rows: Collection[str], runs: int = 3) -> argparse.ArgumentParser:
     """Return a parser with the arguments of every benchmark that compares the brokers of two versions."""
     description = f"Compare {subject} in two versions. Each is TREE, PYTHON or PYTHON:TREE."
     parser = argparse.ArgumentParser(prog=f"python -m {module}", description=description)
@@ -132,7 +130,7 @@ def comparison_parser(module: str, subject: str, rows: Collection[str]) -> argpa
     add("base", metavar="BASE", help="baseline version")
     add("head", metavar="HEAD", nargs="?", default=str(ROOT), help="version to evaluate  [the working tree]")
     add("--rows", nargs="+", choices=rows, default=list(rows), metavar="ROW", help=f"[{' '.join(rows)}]")
-    add("--runs", type=positive(int), default=3, help="runs per row, each with new brokers  [3]")
+    add("--runs", type=positive(int), default=runs, help=f"runs per row  [{runs}]")
     add("--directory", type=Path, help="data directory  [temporary]")
     return parser
 

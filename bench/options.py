@@ -32,6 +32,8 @@ class Options(NamedTuple):
     """The interpreter's arguments that run the `flyq` command."""
     base_python: str = ""
     """`python` for the rows of the system `base`."""
+    environment: tuple[tuple[str, str], ...] = ()
+    """Further environment variables of FlyQ's brokers."""
     round_trip: float = 0
     """The seconds that are added to each round trip between FlyQ's brokers."""
     proxied: bool = False

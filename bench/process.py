@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
@@ -64,6 +65,28 @@ def memory_mib(pid: int, field: str = "VmRSS") -> float:
 def proportional_memory_mib(pid: int) -> float:
     """Return a process's resident memory, with each shared page divided among the processes that map it (PSS)."""
     return int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("\nPss:")[2].split()[0]) / 1024
+
+
+def set_cores(pids: Iterable[int], cores: Collection[int]) -> None:
+    """Restrict all threads of the processes to some cores. New threads inherit the setting."""
+    for thread in (thread for pid in pids for thread in Path(f"/proc/{pid}/task").iterdir()):
+        with contextlib.suppress(ProcessLookupError):  # the thread has ended
+            os.sched_setaffinity(int(thread.name), cores)
+
+
+@contextlib.contextmanager
+def one_core_each(broker_pids: Collection[int]) -> Iterator[None]:
+    """Give the brokers one core, and the processes that this thread starts another. Raises `RuntimeError`."""
+    cores = os.sched_getaffinity(0)
+    if len(cores) < 2:
+        raise RuntimeError("separating the brokers from the clients needs two cores")
+    try:
+        os.sched_setaffinity(0, {min(cores)})
+        set_cores(broker_pids, {max(cores)})
+        yield
+    finally:
+        os.sched_setaffinity(0, cores)
+        set_cores(broker_pids, cores)
 
 
 def count_sockets(pid: int) -> int:

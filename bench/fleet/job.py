@@ -31,6 +31,10 @@ class Job(msgspec.Struct, frozen=True):
     value_bytes: int = 600
     max_wait_ms: int = 0
     """How long a fetch waits for records; 0 for the library's default."""
+    rate: float = 0
+    """The mean operations per second of each `produce` or `commit` client; 0 for clients that never pause."""
+    reports_times: bool = False
+    """Whether `produce` and `commit` report how long each operation took."""
     authority: str = ""
     """The path of the CA certificate. If it is set, clients use TLS and log in."""
     user: str = ""
@@ -48,4 +52,4 @@ class Outcome(msgspec.Struct):
     """Records acknowledged, including the preparation."""
     seconds: float = 0.0
     ages: list[float] = []
-    """The seconds from sending each record to receiving it."""
+    """The seconds from sending each record to receiving it, or those that each operation took."""

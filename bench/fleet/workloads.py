@@ -6,20 +6,28 @@ import asyncio
 import itertools
 import time
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 
 from msgspec.structs import replace
 
 from bench.fleet import secure
-from bench.fleet.clients import MAX_CLIENTS_PER_PROCESS, NATIVE, NATIVE_PROCESSES, profiling, ready_clients, run_clients
+from bench.fleet.clients import (
+    MAX_CLIENTS_PER_PROCESS,
+    NATIVE,
+    NATIVE_PROCESSES,
+    Timed,
+    profiling,
+    ready_clients,
+    run_clients,
+)
 from bench.fleet.job import Job
 from bench.fleet.plan import SECURE
 from bench.flyq_cluster import FlyqCluster
-from bench.headline.brokers import Topic
+from bench.headline.brokers import Topic, temporary_topic
 from bench.headline.meter import Sample, verify
 from bench.headline.plan import Row
 from bench.options import Options
-from bench.process import CompilerClock, count_sockets, cpu_seconds, memory_mib
+from bench.process import CompilerClock, count_sockets, cpu_seconds, memory_mib, one_core_each
 from bench.stats import latency_ms
 from bench.systems.system import System
 
@@ -27,6 +35,10 @@ _INPUT = {"replay": (30_000, 10_000), "commit": (24_000, 16)}
 """The number and size of the records that a workload's topic starts with."""
 _IDLE_RUN_FACTOR = 5
 """Idle rows run this much longer, so that they include the brokers' periodic work."""
+_QUIET_RATE = 100
+"""The records per second to a quiet topic, if its writes are fast enough for that."""
+_BUSY_PRODUCERS = 100
+"""Enough to keep their total rate while each write takes tens of milliseconds."""
 _run_numbers = itertools.count(1)
 
 
@@ -57,18 +69,47 @@ async def write_input(row: Row, topic: Topic, options: Options) -> None:
 
 async def measure_workload(row: Row, topic: Topic, options: Options) -> Sample:
     """Run a row's clients once. Raises `RuntimeError` if one fails or the topic's record count differs from theirs."""
+    with one_core_each(topic.brokers.pids) if row.setup.pinned else nullcontext():
+        if row.action.startswith("quiet"):
+            return await _measure_quiet_topic(row, topic, options)
+        return await _measure_one_topic(row, topic, options)
+
+
+async def _measure_one_topic(row: Row, topic: Topic, options: Options) -> Sample:
     role, clients, *rate = row.action.split("-")
     before = await topic.count_records()
-    jobs = [job := make_job(row, topic, options, role, 2 if options.smoke else int(clients))]
+    jobs = [job := make_job(row, topic, options, role, min(2, int(clients)) if options.smoke else int(clients))]
     if role == "replay":
         jobs = [replace(job, records=before, value_bytes=_INPUT[role][1])]
     elif role == "follow":
         job = replace(job, records=max(int(int(rate[0]) * options.seconds), 1), backlog=before + job.partitions)
         jobs = [job, replace(job, role="pace", clients=1)]
+    elif rate:
+        jobs = [replace(job, rate=int(rate[0]) / job.clients, reports_times=True)]
+    timed = await _run_jobs(row, jobs, topic, options)
+    verify(before + timed.outcome.written, await topic.count_records())
+    return _sample(timed)
+
+
+async def _measure_quiet_topic(row: Row, topic: Topic, options: Options) -> Sample:
+    """Time one producer's writes to `topic`, while many others write to a second topic at the row's rate."""
+    busy_rate = int(row.action.removeprefix("quiet-"))
+    before = await topic.count_records()
+    async with temporary_topic(topic.brokers, row.setup) as busy_topic:
+        quiet = replace(make_job(row, topic, options, "produce"), rate=_QUIET_RATE, reports_times=True)
+        busy = make_job(row, busy_topic, options, "produce", 2 if options.smoke else _BUSY_PRODUCERS)
+        timed = await _run_jobs(row, [quiet, replace(busy, rate=busy_rate / busy.clients)], topic, options)
+        verify(before + timed.outcome.written, await topic.count_records() + await busy_topic.count_records())
+    return _sample(timed)
+
+
+async def _run_jobs(row: Row, jobs: Sequence[Job], topic: Topic, options: Options) -> Timed:
     async with ready_clients(row.client, jobs, options.directory) as ready, profiling(options, topic.brokers.pids[0]):
-        timed = await ready.run(topic.brokers.pids)
+        return await ready.run(topic.brokers.pids)
+
+
+def _sample(timed: Timed) -> Sample:
     outcome = timed.outcome
-    verify(before + outcome.written, await topic.count_records())
     return (latency_ms(outcome.ages) if outcome.ages else {"rate": outcome.operations / outcome.seconds}) | {
         "broker_cpu": sum(timed.broker_cpu) / outcome.operations * 1e6,
         "client_cpu": timed.client_cpu / outcome.operations * 1e6,

@@ -15,15 +15,24 @@ KAFKA_CLIENTS = ("confluent", "linger-confluent", "aiokafka")
 
 
 class Setup(NamedTuple):
-    """The cluster, topic and records of a row."""
+    """The cluster, topic and records of a row. Only the rows of `bench.fleet`'s clients may set the last two fields."""
 
     nodes: int = 1
     durability: str = "os"
     partitions: int = 12
     shape: str = "standard"
+    disk: str = ""
+    """One of those in `bench.disks`, or empty for the benchmark's own directory."""
+    pinned: bool = False
+    """Whether the brokers get one core, and the clients another."""
 
     def __str__(self) -> str:
-        return f"{self.nodes}n-{self.durability}-{self.partitions}p-{self.shape}".removesuffix("-standard")
+        name = f"{self.nodes}n-{self.durability}-{self.partitions}p-{self.shape}".removesuffix("-standard")
+        if self.disk:
+            name += f"-{self.disk}"
+        if self.pinned:
+            name += "-pinned"
+        return name
 
 
 class Row(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from bench import disks
 from bench.compaction import plan as compaction
 from bench.fleet.clients import FRANZ_GO
 from bench.fleet.plan import SECURE
@@ -63,6 +64,14 @@ def _on_both(label: str, row: Row, metric: str = "rate", headline: str = "") -> 
 
 def _fleet(action: str, setup: Setup) -> Row:
     return Row(setup, action, "flyq", FRANZ_GO)
+
+
+def _on_disk(label: str, disk: str, action: str) -> Line:
+    return Line(label, _fleet(action, Setup(1, "fsync", disk=disk)))
+
+
+def _response_times(label: str, row: Row) -> tuple[Line, Line]:
+    return Line(f"{label}, median", row, None, "p50"), Line(f"{label}, 99th percentile", row, None, "p99")
 
 
 def _tool(nodes: int, shape: str, action: str) -> Line:
@@ -129,6 +138,41 @@ _SMALL_CLIENTS = (
     _on_both("Delivery time to 20 groups, median", _fleet("follow-20-500", _ONE), "p50"),
     _on_both("Broker CPU for 2,000 idle consumers", _fleet("idle-2000-500", _ONE), "core_share"),
 )
+_FEW_CLIENTS = (
+    _on_both("One producer", _fleet("produce-1", _ONE)),
+    _on_both("One producer with fsync", _fleet("produce-1", _ONE_FSYNC)),
+    _on_both("12 producers", _fleet("produce-12", _ONE)),
+    _on_both("12 producers with fsync", _fleet("produce-12", _ONE_FSYNC)),
+    _on_both("One group committing offsets", _fleet("commit-1", _ONE)),
+    _on_both("8 groups committing offsets", _fleet("commit-8", _ONE)),
+)
+_PINNED = (
+    _on_both(_PRODUCERS, _fleet("produce-100", Setup(pinned=True))),
+    _on_both("100 producers with fsync", _fleet("produce-100", Setup(1, "fsync", pinned=True))),
+    _on_both(_COMMITS, _fleet("commit-50", Setup(pinned=True))),
+)
+_JOURNALED = (
+    _on_disk("XFS: one producer", disks.XFS, "produce-1"),
+    _on_disk("XFS: 12 producers", disks.XFS, "produce-12"),
+    _on_disk("XFS: one group committing offsets", disks.XFS, "commit-1"),
+    _on_disk("XFS: 50 groups committing offsets", disks.XFS, "commit-50"),
+    _on_disk("ext4: one producer", disks.EXT4, "produce-1"),
+    _on_disk("ext4: one group committing offsets", disks.EXT4, "commit-1"),
+)
+_SLOW_FLUSHES = (
+    _on_disk("One producer", disks.FLUSH_2_MS, "produce-1"),
+    _on_disk("12 producers", disks.FLUSH_2_MS, "produce-12"),
+    _on_disk("One group committing offsets", disks.FLUSH_2_MS, "commit-1"),
+    _on_disk("8 groups committing offsets", disks.FLUSH_2_MS, "commit-8"),
+)
+_SLOW_DISK = Setup(1, "fsync", disk=disks.FLUSH_2_MS)
+_FIXED_RATES = (
+    *_response_times("1,000 writes/s", _fleet("produce-12-1000", _ONE_FSYNC)),
+    *_response_times("The same with flushes of 2 ms", _fleet("produce-12-1000", _SLOW_DISK)),
+    *_response_times("500 commits/s", _fleet("commit-8-500", _ONE_FSYNC)),
+    *_response_times("The same with flushes of 2 ms", _fleet("commit-8-500", _SLOW_DISK)),
+)
+_QUIET_TOPIC = _response_times("A write", _fleet("quiet-1500", Setup(3, "fsync", disk=disks.FLUSH_8_MS)))
 _DEFAULTS = (
     _on_both(
         "100 producers, 12 partitions",
@@ -185,6 +229,12 @@ SECTIONS = (
     Section("confluent-kafka on both brokers", "Kafka", _CONFLUENT),
     Section("Kafka's performance tools", "Kafka", _TOOLS),
     Section("Many small clients", "Kafka", _SMALL_CLIENTS),
+    Section("A few clients", "Kafka", _FEW_CLIENTS),
+    Section("One core each", "Kafka", _PINNED),
+    Section("Journaled file systems", "", _JOURNALED),
+    Section("Flushes of 2 ms", "", _SLOW_FLUSHES),
+    Section("Response times at fixed rates", "", _FIXED_RATES),
+    Section("A quiet topic beside a busy one", "", _QUIET_TOPIC),
     Section("Three brokers with their defaults", "Kafka", _DEFAULTS),
     PLAIN_INSTALL,
     Section("Compaction", "Kafka", _COMPACTION),
@@ -200,10 +250,15 @@ LINES = tuple(line for section in SECTIONS for line in section.lines)
 ROWS = tuple(dict.fromkeys(row for line in LINES for row in line.rows))
 
 
-def _rows(prefix: str, action: str) -> tuple[Row, ...]:
-    """Return the rows of an action's lines whose setup starts with `prefix`. The reference comes first."""
-    lines = [line for line in LINES if line.row.action == action and str(line.row).startswith(prefix)]
+def _rows_of(*lines: Line) -> tuple[Row, ...]:
+    """Return the rows of some lines. Each reference comes before its row."""
     return tuple(dict.fromkeys(row for line in lines for row in line.rows))
+
+
+def _rows(prefix: str, action: str) -> tuple[Row, ...]:
+    """Return the rows of an action's lines whose setup starts with `prefix`, without a disk or pinned cores."""
+    lines = [line for line in LINES if line.row.action == action and str(line.row).startswith(prefix)]
+    return _rows_of(*(line for line in lines if not (line.row.setup.disk or line.row.setup.pinned)))
 
 
 NEW_JVM_WARM_UP = {1: 35, 3: 300}
@@ -218,6 +273,7 @@ STAGES = (
         Group(_rows("1n-os", "produce-100"), 135, warm_up=35, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n-fsync", "produce-100"), 50, warm_up=6),
         Group(_rows("1n", "commit-50"), 105, warm_up=15, seconds=_HEADLINE_SECONDS),
+        *(Group(line.rows, 25, warm_up=4, seconds=2) for line in (*_PINNED, *_FEW_CLIENTS)),
         Group(_rows("1n", "follow-20-500"), 40, warm_up=15, seconds=2),
         Group(_rows("1n", "replay-4"), 40, warm_up=8, seconds=2),
         Group(_rows("1n", "paced-end-to-end"), 40, warm_up=8),
@@ -234,16 +290,17 @@ STAGES = (
         Group(_rows("1n", "compact"), 480, warm_up=10),
         Group(_rows("1n", "idle-2000-500"), 340, warm_up=15, seconds=2),
     ),
+    tuple(Group((row,), 12, seconds=2) for row in _rows_of(*_JOURNALED, *_SLOW_FLUSHES, *_FIXED_RATES)),
     (Group(_rows("1n", "start"), 35),),
     (Group(_rows("1n", "concurrent"), 45, seconds=2), Group(_rows("1n", "solo"), 45, seconds=2)),
     (Group(_rows("1n", "pool"), 70), Group(_rows("1n", "django"), 60, seconds=2)),
-    (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20)),
+    (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20), Group(_rows_of(*_QUIET_TOPIC), 25)),
     (
         # After one minute of small requests, three JVMs on two cores have only half of their final rate.
         Group(_rows("3n-default-12p", "produce-100"), 445, warm_up=300, seconds=_HEADLINE_SECONDS, idle_polling=False),
         Group(_rows("3n-default-120p", "produce-100"), 150, warm_up=60, idle_polling=False),
-        Group(_rows("3n-os", "produce"), 230, warm_up=150),
-        Group(_rows("3n-fsync", "produce"), 65, warm_up=12),
+        Group(_rows("3n-os", "produce"), 230, warm_up=150, idle_polling=False),
+        Group(_rows("3n-fsync", "produce"), 65, warm_up=12, idle_polling=False),
         Group(_rows("3n", "consume"), 65, warm_up=8),
         Group(_rows("3n", kafka_tools.PRODUCE), 190, warm_up=30, idle_polling=False),
         Group(_rows("3n", kafka_tools.CONSUME), 110, warm_up=8, idle_polling=False),

@@ -11,9 +11,9 @@ from bench import failover
 from bench.compaction import plan as compaction
 from bench.compaction.runner import CompactionRunner
 from bench.fleet import workloads as fleet
+from bench.fleet.brokers import brokers_for
 from bench.fleet.clients import FRANZ_GO
 from bench.fleet.plan import SECURE, is_idle
-from bench.fleet.secure import secure_flyq
 from bench.headline import latency
 from bench.headline.brokers import Topic, run_client, temporary_topic
 from bench.headline.meter import Sample
@@ -36,8 +36,8 @@ class Workloads(Runner):
         """Yield an empty sample when the row's brokers and input are ready, and then one sample for each run."""
         options, topic = self._options, None
         async with AsyncExitStack() as stack:
-            if row.setup.shape == SECURE:
-                brokers = await stack.enter_async_context(secure_flyq(options))
+            if row.setup.shape == SECURE or row.setup.disk:
+                brokers = await stack.enter_async_context(brokers_for(row.setup, options))
             elif row.action not in ("start", "failover") and row.system != "valkey":
                 brokers = await self._brokers(row.system)
             if row.action == "consume":

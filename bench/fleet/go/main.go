@@ -21,22 +21,24 @@ import (
 )
 
 var job struct {
-	Role        string
-	Address     string
-	Topic       string
-	Partitions  int
-	GroupPrefix string `json:"group_prefix"`
-	Backlog     int
-	First       int
-	Clients     int
-	Seconds     float64
-	Records     int
-	ValueBytes  int `json:"value_bytes"`
-	MaxWaitMs   int `json:"max_wait_ms"`
-	Authority   string
-	User        string
-	Password    string
-	Output      string
+	Role         string
+	Address      string
+	Topic        string
+	Partitions   int
+	GroupPrefix  string `json:"group_prefix"`
+	Backlog      int
+	First        int
+	Clients      int
+	Seconds      float64
+	Records      int
+	ValueBytes   int `json:"value_bytes"`
+	MaxWaitMs    int `json:"max_wait_ms"`
+	Rate         float64
+	ReportsTimes bool `json:"reports_times"`
+	Authority    string
+	User         string
+	Password     string
+	Output       string
 }
 
 // outcome is what one client did, or the sum over all clients.

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log"
+	random "math/rand/v2"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -36,6 +37,27 @@ func poll(client *kgo.Client) kgo.Fetches {
 	return fetches
 }
 
+// repeat runs one operation at a time until the deadline, and at least one.
+// With a rate, operations are due at random times, as if independent users caused them.
+func repeat(operation func(), result *outcome, deadline time.Time) {
+	due := time.Now()
+	for ; result.Operations == 0 || time.Now().Before(deadline); result.Operations++ {
+		if job.Rate > 0 {
+			due = due.Add(time.Duration(random.ExpFloat64() / job.Rate * float64(time.Second)))
+			if due.Before(deadline) {
+				time.Sleep(time.Until(due))
+			} else if result.Operations > 0 {
+				return
+			}
+		}
+		start := time.Now()
+		operation()
+		if job.ReportsTimes {
+			result.Ages = append(result.Ages, time.Since(start).Seconds())
+		}
+	}
+}
+
 // produce waits for each record before it sends the next.
 func produce(number int, result *outcome, begin func() time.Time) func() {
 	client, value := connect(), randomValue()
@@ -46,9 +68,7 @@ func produce(number int, result *outcome, begin func() time.Time) func() {
 	for range 12 { // opens the connections to the partitions' leaders
 		send()
 	}
-	for deadline := begin(); result.Operations == 0 || time.Now().Before(deadline); result.Operations++ {
-		send()
-	}
+	repeat(send, result, begin())
 	return nil
 }
 
@@ -65,9 +85,7 @@ func commit(number int, result *outcome, begin func() time.Time) func() {
 		must(client.CommitRecords(ctx, &kgo.Record{Topic: job.Topic, Partition: partition, Offset: offset - 1, LeaderEpoch: -1}))
 	}
 	send()
-	for deadline := begin(); result.Operations == 0 || time.Now().Before(deadline); result.Operations++ {
-		send()
-	}
+	repeat(send, result, begin())
 	return func() {
 		request := kmsg.NewPtrOffsetFetchRequest()
 		request.Group = group(number)

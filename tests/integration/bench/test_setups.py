@@ -1,0 +1,81 @@
+"""The benchmarks' disks, core placement and fixed rates, and the comparison of two versions. No test checks a speed."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from bench import disks
+from bench.fleet import versions
+from bench.fleet.clients import NATIVE
+from bench.headline.plan import Row, Setup
+from bench.machine import describe_machine
+from bench.options import Options
+from bench.process import one_core_each
+from bench.systems.programs import Unavailable
+from tests.support.storage.loop_disk import require_privileges
+
+pytestmark = pytest.mark.slow
+
+TIME_FLUSHES = """
+import os, sys, time
+file = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY)
+for flush in (os.fsync, os.fdatasync):
+    start = time.monotonic()
+    flush(file)
+    print(time.monotonic() - start)
+os.fsync(file + 100)
+"""
+
+
+def test_a_slow_disk_delays_flushes_and_keeps_their_errors(tmp_path, monkeypatch):
+    monkeypatch.setenv("FLYQ_BENCH_CACHE", str(tmp_path))
+    with disks.on_disk(disks.FLUSH_8_MS, Options(tmp_path)) as options:
+        command = [sys.executable, "-S", "-c", TIME_FLUSHES, tmp_path / "file"]
+        done = subprocess.run(command, env=dict(options.environment), capture_output=True, text=True, check=False)
+    assert [float(seconds) >= 0.008 for seconds in done.stdout.split()] == [True, True]
+    assert "Bad file descriptor" in done.stderr
+
+
+def test_a_file_system_is_mounted_only_with_permission(tmp_path, monkeypatch, capsys):
+    monkeypatch.delenv("FLYQ_TEST_PRIVILEGED", raising=False)
+    with pytest.raises(Unavailable, match="FLYQ_TEST_PRIVILEGED=1"), disks.on_disk(disks.XFS, Options(tmp_path)):
+        pass
+    assert versions.main([sys.executable, "--rows", "1n-fsync-12p/produce-1", "1n-fsync-12p-xfs/produce-1"]) == 2
+    assert capsys.readouterr().out == ""
+
+
+@pytest.mark.privileged
+@pytest.mark.parametrize("kind", [disks.EXT4, disks.XFS])
+def test_a_file_system_is_removed_after_a_failed_run(tmp_path, kind):
+    require_privileges(f"mkfs.{kind}", "losetup")
+    with pytest.raises(ZeroDivisionError), disks.on_disk(kind, Options(tmp_path)) as options:
+        assert os.path.ismount(options.directory)
+        assert describe_machine(options.directory)["filesystem"] == kind
+        raise ZeroDivisionError
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_brokers_and_clients_get_different_cores_during_a_run():
+    cores = os.sched_getaffinity(0)
+    if len(cores) < 2:
+        pytest.skip("needs two cores")
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as broker:
+        with one_core_each([broker.pid]), subprocess.Popen(["cat"], stdin=subprocess.PIPE) as client:
+            assert os.sched_getaffinity(broker.pid) == {max(cores)}
+            assert os.sched_getaffinity(client.pid) == {min(cores)}
+        assert os.sched_getaffinity(broker.pid) == os.sched_getaffinity(0) == cores
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("action", ["produce-2-200", "commit-2-200", "quiet-100"])
+async def test_both_versions_report_response_times_at_a_fixed_rate(tmp_path, action):
+    options = Options(tmp_path, runs=1, seconds=0.05, smoke=True)
+    base, head = await versions.measure(Row(Setup(1, "fsync", 2), action, "flyq", NATIVE), options, options)
+    assert [line[1] for line in versions.table_rows(action, base, head)] == ["p50", "p99", "broker_cpu", "memory"]
+
+
+def test_the_ratio_compares_consecutive_runs():
+    base, head = ([{"rate": rate} for rate in rates] for rates in ((100, 200, 400), (300, 220, 480)))
+    assert versions.table_rows("row", base, head) == [("row", "rate", "200", "300", "/s", "1.20", "1.10 - 3.00")]
