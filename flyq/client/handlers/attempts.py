@@ -144,7 +144,6 @@ class Attempts:
         self.running[call] = None
         token = current_call.set(call) if call.number > 1 or self._publishes_calls else None
         call.started = started = boot_time()
-        caller = self._caller
         producer = self._tracked_producer
         try:
             while True:
@@ -158,15 +157,14 @@ class Attempts:
                 if producer is not None:
                     call.sends = TrackedSends(producer, self._is_blocking, call.started)
                 try:
-                    result = caller(call)
+                    result = self._caller(call)
                     if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
                         if call.fast_path is not None:
                             result = call.fast_path(call, result)
                         if (result := await result) is not None:
                             await run_returned(result)
                     elif self._warn_if_not_async:
-                        self._warn_if_not_async = False
-                        log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
+                        self._warn_of_plain_function()
                     if _forks != self._forks:
                         exit_fork(None)
                     if call.lost_output is not None:
@@ -187,8 +185,7 @@ class Attempts:
                     if type(error) is GeneratorExit and not self._is_current(call):
                         token = None  # the task is being garbage collected, in another context
                         raise
-                    if call.started != inf:  # the time limit began anew, as it does when a thread takes the call
-                        started = call.started
+                    started = started if call.started == inf else call.started  # a thread may have begun it later
                     failure = await self._failure(call, error)
                     break
                 if series is None or not self._reuses_calls or next(series, None) is None:
@@ -202,6 +199,10 @@ class Attempts:
         if self._on_call is not None and not call.is_unconfirmed:
             self._on_call(call.record.topic, failure is None, boot_time() - started)
         return failure
+
+    def _warn_of_plain_function(self) -> None:
+        self._warn_if_not_async = False
+        log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
 
     def conditions_of_success(self, call: Call) -> list[tuple[object, str, object]]:
         """The attributes that `_make` checks after a handler has returned, each with the value that it requires."""
