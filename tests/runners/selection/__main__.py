@@ -20,7 +20,7 @@ from tests.runners.selection import recorder
 from tests.runners.selection.call_map import CallMap
 from tests.runners.selection.selector import entry_key, read_sources, store_results, unchanged_files
 from tests.support.commands import CHECKOUT
-from tests.support.plugins.tiers import TIERS
+from tests.support.plugins.tiers import TIERS, may_have_tier
 
 
 def install_recorder() -> None:
@@ -46,7 +46,9 @@ def main() -> int:
 
     call_map = CallMap()
     snapshot, sources = call_map.snapshots.take(CHECKOUT), read_sources(CHECKOUT)
-    test_files = {str(path.relative_to(CHECKOUT)) for path in CHECKOUT.glob("tests/**/test_*.py")}
+    all_files = (str(path.relative_to(CHECKOUT)) for path in CHECKOUT.glob("tests/**/test_*.py"))
+    # pytest never imports the others, so they would get no record and stay selected.
+    test_files = {file for file in all_files if may_have_tier(sources[file], tiers)}
     unchanged = unchanged_files(call_map, keys, snapshot, sources)
     selected = sorted(test_files - unchanged)
     print(f"{len(selected)} of {len(test_files)} test files are selected", file=sys.stderr)

@@ -39,6 +39,13 @@ def _module_markers(text):
     return set(found) & {*_NOT_FAST, "interpreted"}
 
 
+def may_have_tier(text, tiers):
+    """Return whether a file with this text can contain a test of one of `tiers`."""
+    if TIERS.index(tier_of(_module_markers(text))) > max(map(TIERS.index, tiers)):
+        return False
+    return "fast" in tiers or bool(_ANY_NOT_FAST.search(text))
+
+
 def pytest_ignore_collect(collection_path, config):
     if not collection_path.match("test_*.py"):
         return None
@@ -46,8 +53,7 @@ def pytest_ignore_collect(collection_path, config):
     markers = _module_markers(text)
     is_ignored = (
         options.part not in (None, part_of(collection_path))
-        or (options.tier and TIERS.index(tier_of(markers)) > max(map(TIERS.index, options.tier)))
-        or (options.tier and "fast" not in options.tier and not _ANY_NOT_FAST.search(text))
+        or (options.tier and not may_have_tier(text, options.tier))
         or (options.interpreted and "mark.interpreted" not in text)
         or (COMPILED_CORE and "interpreted" in markers)
     )

@@ -97,6 +97,13 @@ def test_a_change_selects_the_files_that_used_it_in_any_process(project):
     assert project.selected() == set()
 
 
+def test_a_file_without_tests_of_the_tier_is_not_selected(project):
+    slow_test = "import pytest\npytestmark = pytest.mark.slow\ndef test_it(): pass"
+    (project.root / "tests/test_slow.py").write_text(slow_test)
+    assert project.selected() == ALL
+    assert project.selected("--tier=slow") == ALL | {"slow"}
+
+
 def test_a_file_stays_selected_until_all_its_tests_have_passed(project):
     assert project.run("-n", "0").returncode == 0
     project.replace("flyq/code.py", "'direct'", "'wrong'")
