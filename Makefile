@@ -50,7 +50,6 @@ STEPS ?= 1500
 SECONDS ?= 60
 INPUTS ?=
 RUNS ?=
-RELEASE ?=
 BASE ?=
 HEAD ?=
 MINUTES ?= 10
@@ -111,7 +110,7 @@ test-debian: $(VENV)/debian/.installed
 	$(VENV)/debian/bin/python -m tests.runners.run_parallel --tier=fast tests/unit $(ARGS)
 
 test-released: $(VENV)/.installed-test
-	$(PY) -m tests.runners.released --release "$(RELEASE)" $(ARGS)
+	$(PY) -m tests.runners.released $(ARGS)
 
 test-oauth: $(VENV)/.installed-test
 	$(RUN) -m tests.identity_providers $(ARGS)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import traceback
-from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -32,18 +31,18 @@ class ExpectedFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Tests that assert a wrong result. `FILE` describes the fields."""
 
     tests: tuple[str, ...]
-    fails_at: dict[str, int]
+    fails_at: int
     fails_with: str
     corrected: str
 
-    def problem(self, release: str, failure: Failure | None) -> str | None:
+    def problem(self, failure: Failure | None) -> str | None:
         """Say how a test's failure, or None if it passed, contradicts this entry."""
         if failure is None:
             return f"The test passes; remove it from {FILE.name}."
         if self.fails_with not in failure.error:
             expectation = f"with {self.fails_with!r}"
-        elif self.fails_at[release] not in failure.lines:
-            expectation = f"at line {self.fails_at[release]}"
+        elif self.fails_at not in failure.lines:
+            expectation = f"at line {self.fails_at}"
         else:
             return None
         return f"{FILE.name} expects a failure {expectation}, but the test fails in another way."
@@ -52,7 +51,6 @@ class ExpectedFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Correction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Changes to the cases that a test runs in its own pytest. `FILE` describes the fields."""
 
-    release: str
     file: str
     replace: dict[str, str]
     corrected: str
@@ -60,19 +58,20 @@ class Correction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def apply(self, source: str) -> str:
         for old, new in self.replace.items():
             if old not in source:
-                raise ValueError(f"{FILE.name} replaces {old!r}, which is not in {self.file} of {self.release}")
+                raise ValueError(f"{FILE.name} replaces {old!r}, which is not in {self.file}")
             source = source.replace(old, new)
         return source
 
 
 class Entries(msgspec.Struct, forbid_unknown_fields=True):
+    release: str
+    max_left_out: int
     failure: list[ExpectedFailure] = []
     correction: list[Correction] = []
+
+    def by_test(self) -> dict[str, ExpectedFailure]:
+        return {test: entry for entry in self.failure for test in entry.tests}
 
 
 def read() -> Entries:
     return msgspec.toml.decode(FILE.read_text(), type=Entries)
-
-
-def by_test(entries: Iterable[ExpectedFailure], release: str) -> dict[str, ExpectedFailure]:
-    return {test: entry for entry in entries if release in entry.fails_at for test in entry.tests}

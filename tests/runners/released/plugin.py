@@ -19,14 +19,9 @@ _ERROR_CHARACTERS = 160
 _TEST_FUNCTION = re.compile(r"^ *(?:async )?def test_", re.MULTILINE)
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--release", help="the version whose tests these are")
-
-
 def pytest_configure(config: pytest.Config) -> None:
     if Path(flyq.__path__[0]) != config.rootpath / "flyq":
         raise pytest.UsageError(f"expected flyq from {config.rootpath}, imported it from {flyq.__path__[0]}")
-    config.addinivalue_line("markers", "lowest_level: see tests/support/plugins/lowest_level.py")
     config.pluginmanager.register(ReleasedRun(config))
 
 
@@ -41,7 +36,8 @@ class ReleasedRun:
         self._config, self._root = config, config.rootpath
         missing = json.loads((self._root / tree.MISSING_NAMES).read_text())
         self._causes = Causes(self._root, tree.public_names(self._root), missing)
-        self._expected = expected.by_test(expected.read().failure, config.getoption("release"))
+        self._entries = expected.read()
+        self._expected = self._entries.by_test()
         self._uses_default_paths = config.args_source is pytest.Config.ArgsSource.TESTPATHS
         self._reported: set[str] = set()
         self._executed: set[str] = set()
@@ -52,10 +48,6 @@ class ReleasedRun:
         file = str(collection_path.relative_to(self._root)) + ("/" if collection_path.is_dir() else "")
         is_test = collection_path.is_dir() or collection_path.name.startswith("test_")
         return (self._uses_default_paths and is_test and not suites.runs_by_default(file)) or None
-
-    def pytest_itemcollected(self, item: pytest.Item) -> None:
-        if suites.needs_lowest_level(item.nodeid):
-            item.add_marker("lowest_level")
 
     @pytest.hookimpl(wrapper=True)
     def pytest_make_collect_report(self) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
@@ -71,7 +63,7 @@ class ReleasedRun:
         report = yield
         if (entry := self._expected.get(report.nodeid)) and report.when == "call" and not report.skipped:
             failure = expected.describe(call.excinfo.value, item.path) if call.excinfo else None
-            if problem := entry.problem(self._config.getoption("release"), failure):
+            if problem := entry.problem(failure):
                 report.outcome, report.longrepr = "failed", f"{problem}\n\n{report.longreprtext}"
             else:
                 report.outcome, report.wasxfail = "skipped", entry.corrected
@@ -99,6 +91,10 @@ class ReleasedRun:
             return
         if not self._executed:
             self._problems.append("No test ran.")
+        if (left_out := self._count_left_out()) > self._entries.max_left_out:
+            self._problems.append(
+                f"{left_out} tests are left out, but {expected.FILE.name} allows {self._entries.max_left_out}."
+            )
         filters = (option.keyword, option.markexpr, option.deselect, option.ignore, option.ignore_glob, option.maxfail)
         is_whole_run = (
             self._uses_default_paths and not any(filters) and session.exitstatus != pytest.ExitCode.INTERRUPTED
@@ -112,19 +108,20 @@ class ReleasedRun:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        terminalreporter.section(f"the tests of {self._config.getoption('release')} on FlyQ {flyq.__version__}")
-        total = 0
+        terminalreporter.section(f"the tests of {self._entries.release} on FlyQ {flyq.__version__}")
         for node, name in sorted(self._left_out.items()):
             count = self._count_tests(node)
-            total += count
             terminalreporter.line(f"LEFT OUT {node}{'' if '::' in node else f' ({count} tests)'} - {name}")
         listed = len(terminalreporter.stats.get("xfailed", ()))
         terminalreporter.line(
             f"{len(self._executed)} ran, of which {listed} failed as expected; "
-            f"{total} left out because they need internals"
+            f"{self._count_left_out()} left out because they need internals"
         )
         for problem in self._problems:
             terminalreporter.line(problem, red=True)
+
+    def _count_left_out(self) -> int:
+        return sum(map(self._count_tests, self._left_out))
 
     def _count_tests(self, node: str) -> int:
         """A module or directory that cannot be imported counts with each of its test functions."""

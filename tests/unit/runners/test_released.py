@@ -1,8 +1,6 @@
 """The logic of `make test-released`."""
 
-import argparse
 import ast
-import itertools
 import json
 import os
 import subprocess
@@ -18,7 +16,6 @@ from flyq.client import api
 from flyq.gateway import authenticator
 from tests.compat.versions import RELEASES, shared_release
 from tests.runners.released import expected, suites, tree
-from tests.runners.released.__main__ import find_release
 from tests.runners.released.causes import Causes, bypassed_interface
 from tests.runners.released.internals import Moves, Package, PublicNames
 from tests.support.commands import CHECKOUT, environment
@@ -26,24 +23,13 @@ from tests.support.commands import CHECKOUT, environment
 PUBLIC = PublicNames(["Use `flyq.sync.connect` or flyq.client.api.Client."])
 
 
-@pytest.mark.parametrize("text", ["0.5.0", "5fa5de5a", RELEASES["0.5.0"]])
-def test_a_version_or_commit_names_a_release(text):
-    assert find_release(text) == "0.5.0"
+def test_the_entries_are_those_of_the_latest_release():
+    assert expected.read().release == list(RELEASES)[-1]
 
 
-def test_the_default_is_the_latest_release():
-    assert find_release("", {"0.9.0": "a", "0.10.0": "b"}) == "0.10.0"
-
-
-@pytest.mark.parametrize("text", ["0.5", "5", "main", "5fa5de5b"])
-def test_another_value_is_refused(text):
-    with pytest.raises(argparse.ArgumentTypeError, match=r"is not the version or commit .* 0\.5\.0 \(5fa5de5a\)"):
-        find_release(text)
-
-
-def test_suites_are_selected_in_each_layout():
-    selected = ["test_client_admin.py", "client/test_admin.py", "broker/", "broker/test_http_produce.py", "new/"]
-    others = ["test_backup.py", "backup/", "broker/test_damage.py", "test_micro_benchmarks.py"]
+def test_the_suites_of_applications_run_by_default():
+    selected = ["client/test_admin.py", "broker/", "broker/test_http_produce.py", "new/"]
+    others = ["backup/", "broker/test_damage.py", "cli/test_kubernetes.py"]
     assert [file for file in selected + others if suites.runs_by_default(f"tests/integration/{file}")] == selected
 
 
@@ -70,6 +56,34 @@ def test_imports_follow_internal_names_and_keep_line_numbers():
 
 def test_an_ambiguous_move_is_not_followed():
     assert MOVES.rewrite("from flyq.app.plan import twice") == ("pass", {"twice": "flyq.app.plan.twice"})
+
+
+RENAMED = Moves(
+    Package({"flyq/old/tiering.py": "LIMIT = gone = 1\ndef run(): ...", "flyq/old/split.py": "a = b = 1"}),
+    Package({"flyq/new/driver.py": "LIMIT = run = 1", "flyq/new/a.py": "a = LIMIT = 1", "flyq/new/b.py": "b = 1"}),
+    PUBLIC,
+)
+
+
+@pytest.mark.parametrize(
+    ("source", "rewritten"),
+    [
+        ("from flyq.old import tiering", "from flyq.new import driver as tiering"),
+        ("from flyq.old import tiering as t", "from flyq.new import driver as t"),
+        ("from flyq.old.tiering import LIMIT", "from flyq.new.driver import LIMIT"),
+        ("import flyq.old.tiering; flyq.old.tiering.run()", "import flyq.new.driver; flyq.new.driver.run()"),
+        ("patch('flyq.old.tiering.LIMIT')", "patch('flyq.new.driver.LIMIT')"),
+        ("patch('flyq.old.tiering_other.LIMIT')", "patch('flyq.old.tiering_other.LIMIT')"),
+        ("patch('flyq.old.split.a')", "patch('flyq.old.split.a')"),
+    ],
+)
+def test_a_module_is_followed_to_the_one_with_most_of_its_names(source, rewritten):
+    assert RENAMED.rewrite(source) == (rewritten, {})
+
+
+def test_a_public_module_is_never_followed():
+    moves = Moves(Package({"flyq/sync.py": "connect = 1"}), Package({"flyq/blocking.py": "connect = 1"}), PUBLIC)
+    assert moves.rewrite("import flyq.sync") == ("import flyq.sync", {})
 
 
 def test_a_public_import_is_never_changed():
@@ -180,15 +194,15 @@ def test_private_names_and_patches_are_internals(function, name):
     assert bypassed_interface(function) == name
 
 
-def test_the_expected_failures_name_releases_and_results():
+def test_the_expected_failures_name_tests_and_results():
     for entry in expected.read().failure:
-        assert set(entry.fails_at) <= RELEASES.keys() and all((entry.fails_at, entry.tests))
-        assert entry.fails_with and entry.corrected
+        assert entry.tests and entry.fails_with and entry.corrected
 
 
 @pytest.fixture
 def released_source(build_once):
-    def read(release, file):
+    def read(file):
+        release = expected.read().release
         shared_release(build_once, release)  # skips without the git history
         return subprocess.check_output(["git", "-C", CHECKOUT, "show", f"{RELEASES[release]}:{file}"], text=True)
 
@@ -199,22 +213,23 @@ def released_source(build_once):
 def test_each_expected_failure_matches_only_its_own(released_source):
     listed = []
     for entry in expected.read().failure:
-        for (release, line), test in itertools.product(entry.fails_at.items(), entry.tests):
+        line = entry.fails_at
+        for test in entry.tests:
             file, _, name = test.partition("[")[0].partition("::")
-            [function] = [it for it in ast.parse(released_source(release, file)).body if vars(it).get("name") == name]
+            [function] = [it for it in ast.parse(released_source(file)).body if vars(it).get("name") == name]
             assert function.lineno < line <= function.end_lineno, f"fails_at is outside {test}"
             assert "'pytest'" not in ast.unparse(function), f"{test} runs pytest, so it needs a [[correction]]"
-            assert entry.problem(release, expected.Failure(entry.fails_with, [line])) is None
-            assert entry.problem(release, expected.Failure(entry.fails_with, [line + 1]))
-            assert entry.problem(release, expected.Failure("AssertionError: assert 1 == 0", [line])), test
-            listed.append((release, test))
+            assert entry.problem(expected.Failure(entry.fails_with, [line])) is None
+            assert entry.problem(expected.Failure(entry.fails_with, [line + 1]))
+            assert entry.problem(expected.Failure("AssertionError: assert 1 == 0", [line])), test
+            listed.append(test)
     assert len(listed) == len(set(listed))
 
 
 @pytest.mark.slow
 def test_each_correction_applies(released_source):
     for entry in expected.read().correction:
-        source = released_source(entry.release, entry.file)
+        source = released_source(entry.file)
         assert ast.dump(ast.parse(entry.apply(source))) != ast.dump(ast.parse(source))
         with pytest.raises(ValueError, match="which is not in"):
             entry.apply("")
@@ -242,6 +257,17 @@ def test_broken(): assert 1 == 2, "wrong result, but at another line"
     ],
 )
 def test_the_outcome_of_a_run(tmp_path, listed, selection, code, output):
+    done = run_old_tests(tmp_path, listed, selection, max_left_out=4)
+    assert (done.returncode, output in done.stdout) == (code, True), done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_a_run_fails_if_it_leaves_out_more_tests_than_recorded(tmp_path):
+    done = run_old_tests(tmp_path, "corrected", "not broken", max_left_out=3)
+    assert done.returncode == 1 and "4 tests are left out, but listed.toml allows 3" in done.stdout
+
+
+def run_old_tests(tmp_path, listed, selection, max_left_out):
     files = {
         "pytest.ini": "[pytest]\ntestpaths = old",
         "old/test_a.py": OLD_TESTS,
@@ -251,14 +277,14 @@ def test_the_outcome_of_a_run(tmp_path, listed, selection, code, output):
         "README.md": "",
         "tests/compat/public_api.txt": "",
         "tests/compat/public_types.txt": "",
-        "listed.toml": "[[failure]]\nfails_at = {1 = 5}\nfails_with = 'wrong result'\ncorrected = 'x'\n"
+        "listed.toml": f"release = '1'\nmax_left_out = {max_left_out}\n"
+        "[[failure]]\nfails_at = 5\nfails_with = 'wrong result'\ncorrected = 'x'\n"
         f"tests = {[f'old/test_a.py::test_{name}' for name in listed.split()]}",
         "listing.py": "import pathlib, tests.runners.released.expected as e; e.FILE = pathlib.Path('listed.toml')",
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    command = [sys.executable, "-m", "pytest", "-p", "listing", "-p", "tests.runners.released.plugin", "--release=1"]
+    command = [sys.executable, "-m", "pytest", "-p", "listing", "-p", "tests.runners.released.plugin"]
     variables = environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
-    done = subprocess.run([*command, "-k", selection], cwd=tmp_path, env=variables, capture_output=True, text=True)
-    assert (done.returncode, output in done.stdout) == (code, True), done.stdout + done.stderr
+    return subprocess.run([*command, "-k", selection], cwd=tmp_path, env=variables, capture_output=True, text=True)
