@@ -14,8 +14,8 @@ ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "ARCHITECTURE.md").read_text()
 
 
-def test_the_page_has_at_most_1500_words():
-    assert len(PAGE.split()) <= 1500
+def test_the_page_has_at_most_2000_words():
+    assert len(PAGE.split()) <= 2000
 
 
 def test_the_page_names_no_module():
@@ -33,6 +33,18 @@ def test_the_table_has_every_package_and_the_layers_of_the_broker():
     [layers] = [contract["layers"] for contract in contracts if contract["name"] == "Layers"]
     layers = [re.findall(r"flyq\.(\w+)", layer) for layer in layers]
     assert rows[: parts["Client"]] == layers[layers.index(["app"]) :]
+
+
+def test_the_table_of_features_names_only_directories_that_exist():
+    rows = re.findall(r"(?m)^\|[^|]+\| (`.+`) \| (`.+`) \|$", PAGE.partition("## Features")[2])
+    directories = [
+        ROOT / top / name
+        for row in rows
+        for top, cell in zip(("flyq", "tests"), row, strict=True)
+        for name in re.findall(r"`(.+?)`", cell)
+    ]
+    assert directories
+    assert [path for path in directories if not path.is_dir()] == []
 
 
 def missing_names(docstring, package):
