@@ -257,6 +257,7 @@ class Broker:
             metrics_by_topic=config.telemetry.metrics_per == "topic",
             max_transaction_timeout_ms=config.limits.max_transaction_timeout_ms,
             offsets_retention_ms=config.limits.offsets_retention_ms,
+            explicit_offsets_retention=config.explicit_offsets_retention,
         )
 
     def _make_gateway(self, core: BrokerCore, counts: GatewayCounts) -> Gateway:

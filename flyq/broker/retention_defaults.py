@@ -1,14 +1,18 @@
 """Remembers the `log` settings that keep records, so that a start with an incomplete configuration deletes none.
 
-A new or wiped broker takes them from the others. A DESCRIBE_RETENTION request has the body `[]`. Its response is
-`[complete, {topic setting: value}]`, where `complete` is false while the responder has yet to ask the others itself.
+The same holds for `limits.offsets_retention_ms`, which responses have as `offsets.retention.ms`.
+
+A broker also takes those that it omits from the other brokers, when it starts and whenever one of them has started.
+A DESCRIBE_RETENTION request has the body `[]`. Its response is `[complete, {topic setting: value}]`, where `complete`
+is false while the responder has yet to ask the others itself.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -18,6 +22,7 @@ from flyq.host.filesystem import Buffer, FileSystem
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, FlyqError, InvalidConfig, UnsupportedVersion
+from flyq.model.limits import OFFSETS_RETENTION_MS
 from flyq.model.retention_changes import RETENTION_KEYS, losses
 from flyq.model.topic_config import canonical_config, field_name
 from flyq.replica.peers.calls import Method
@@ -28,8 +33,21 @@ _log = logging.getLogger("flyq.broker")
 
 RETENTION_DEFAULTS_FILE = "retention-defaults"
 _KIND = b"FQRD"
+OFFSETS_RETENTION_FILE = "offsets-retention"
+"""A separate file, because releases up to 0.10.0 would reject another key in the first."""
+_OFFSETS_KIND = b"FQOR"
+_OFFSETS_KEY = "offsets.retention.ms"
 _CALL_SECONDS = 1.0
 _RETRY_SECONDS = 0.2
+_FOLLOW_SECONDS = 0.5
+_KEEP_ALL = {"cleanup.policy": "", "retention.strategy": "none"}
+"""Two values of these settings can each delete what the other keeps, as `delete` and `compact` do."""
+
+
+class _Response(NamedTuple):
+    complete: bool
+    values: dict[str, str]
+    offsets_retention_ms: int
 
 
 class RetentionDefaults:
@@ -37,10 +55,18 @@ class RetentionDefaults:
 
     def __init__(self, fs: FileSystem, settings: BrokerSettings) -> None:
         self.values = dict(settings.topic_defaults)
-        """Updated in place, and only before the broker serves partitions."""
+        """Updated in place."""
+        self.offsets_retention_ms = settings.offsets_retention_ms
         self._fs, self._settings = fs, settings
         self._path = f"{settings.data_dir}/{RETENTION_DEFAULTS_FILE}"
+        self._offsets_path = f"{settings.data_dir}/{OFFSETS_RETENTION_FILE}"
+        self._stored_offsets_ms = OFFSETS_RETENTION_MS
+        self._configured = settings.explicit_topic_defaults.union(settings.topic_defaults)
         self._complete = False
+        self._is_new = False
+        """Whether the broker has no partitions yet, so that no value can delete records that its default has kept."""
+        self._asked: dict[int, int] = {}
+        """By broker, the incarnation that has responded."""
 
     def load(self, *, has_partitions: bool) -> None:
         """Add the remembered settings, and remember the result.
@@ -49,66 +75,124 @@ class RetentionDefaults:
         """
         with translate_os_errors(f"reading {self._path}", self._settings.data_dir):
             stored = _read(self._fs, self._path)
-        self._add_omitted(stored, "is no longer configured, but stays")
-        if self._protective() != stored:
+            self._stored_offsets_ms = _read_offsets_retention(self._fs, self._offsets_path)
+        self._keep_offsets(self._stored_offsets_ms, "is no longer configured, but stays")
+        omitted = {key: value for key, value in stored.items() if key not in self._configured}
+        self._add(omitted, "is no longer configured, but stays")
+        if self._protective() != stored or self._protective_offsets_ms() != self._stored_offsets_ms:
             self._store()
-        self._complete = has_partitions  # `inherit` ran before the first one was created
+        self._is_new = not has_partitions
 
     async def inherit(self, calls: Calls | None, image: Callable[[], MetadataImage]) -> None:
-        """On a broker without partitions, add the other brokers' settings. Call it after registering.
+        """Add the other brokers' settings. Call it after registering, and before serving partitions.
 
         Waits until one broker with complete settings, or every unfenced one, has responded.
         """
-        if self._complete or calls is None:
+        if calls is None:
             return
-        responses: dict[int, tuple[bool, dict[str, str]]] = {}
-
-        async def ask(peer: int) -> None:
-            try:
-                body, _ = await calls.call(peer, Method.DESCRIBE_RETENTION, cbor.encode([]), timeout=_CALL_SECONDS)
-                complete, values = msgspec.convert(cbor.decode(body), tuple[bool, dict[str, str]])
-                responses[peer] = complete, {key: values[key] for key in RETENTION_KEYS if key in values}
-            except UnsupportedVersion:  # a release up to 0.4.0
-                responses[peer] = False, {}
-            except (FlyqError, msgspec.ValidationError) as error:
-                _log.debug("broker %d did not report its retention: %s", peer, error)
-
-        def missing() -> set[int]:
-            return image().brokers.keys() - responses.keys() - {self._settings.broker_id}
-
-        await asyncio.gather(*map(ask, missing()))
-        while missing() - image().fenced and not any(complete for complete, _ in responses.values()):
+        responses = await self._ask(calls, image(), image().brokers)
+        while self._unasked(image()) and not any(response.complete for response in responses):
             await asyncio.sleep(_RETRY_SECONDS)
-            await asyncio.gather(*map(ask, missing()))
-        safest: dict[str, str] = {}
-        for _, (_, values) in sorted(responses.items()):
-            for key, value in values.items():
-                if key not in safest or _keeps_more({key: value}, {key: safest[key]}):
-                    safest[key] = value
-        if self._add_omitted(safest, "is not configured, and takes another broker's value"):
+            responses += await self._ask(calls, image(), self._unasked(image()))
+        if self._adopt(responses):
             await asyncio.to_thread(self._store)
         self._complete = True
+        self._is_new = False
+
+    async def follow(self, calls: Calls, image: Callable[[], MetadataImage], on_change: Callable[[], None]) -> None:
+        """Until cancelled, add the settings of each broker that has started since it last responded."""
+        while True:
+            await asyncio.sleep(_FOLLOW_SECONDS)
+            if self._adopt(await self._ask(calls, image(), self._unasked(image()))):
+                on_change()
+                await asyncio.to_thread(self._store)
 
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
         """Handle DESCRIBE_RETENTION."""
-        return cbor.encode([self._complete, self._protective()]), ()
+        values = self._protective() | {_OFFSETS_KEY: str(self._protective_offsets_ms())}
+        return cbor.encode([self._complete, values]), ()
 
-    def _add_omitted(self, values: Mapping[str, str], action: str) -> bool:
-        omitted = sorted(values.keys() - self.values.keys() - self._settings.explicit_topic_defaults)
-        for key in omitted:
-            self.values[key] = values[key]
+    def _unasked(self, image: MetadataImage) -> list[int]:
+        """Return the other unfenced brokers that have not responded in their current incarnation."""
+        return [
+            peer
+            for peer, broker in image.brokers.items()
+            if peer != self._settings.broker_id and not broker.fenced and self._asked.get(peer) != broker.incarnation
+        ]
+
+    async def _ask(self, calls: Calls, image: MetadataImage, peers: Iterable[int]) -> list[_Response]:
+        async def ask(peer: int) -> _Response | None:
+            try:
+                body, _ = await calls.call(peer, Method.DESCRIBE_RETENTION, cbor.encode([]), timeout=_CALL_SECONDS)
+                complete, values = msgspec.convert(cbor.decode(body), tuple[bool, dict[str, str]])
+                offsets_ms = msgspec.convert(values.get(_OFFSETS_KEY, 0), int, strict=False)
+            except UnsupportedVersion:  # a release up to 0.4.0
+                complete, values, offsets_ms = False, {}, 0
+            except (FlyqError, msgspec.ValidationError) as error:
+                _log.debug("broker %d did not report its retention: %s", peer, error)
+                return None
+            self._asked[peer] = image.brokers[peer].incarnation
+            return _Response(complete, {key: values[key] for key in RETENTION_KEYS if key in values}, offsets_ms)
+
+        responses = await asyncio.gather(*(ask(peer) for peer in sorted(peers) if peer != self._settings.broker_id))
+        return [response for response in responses if response is not None]
+
+    def _adopt(self, responses: Sequence[_Response]) -> bool:
+        """For each omitted setting, take the value that keeps the most. Return whether any has changed."""
+        safest: dict[str, str] = {}
+        for response in responses:
+            for key, value in response.values.items():
+                if key not in self._configured:
+                    safest[key] = self._safer(key, safest.get(key, self.values.get(key)), value)
+        changed = {key: value for key, value in safest.items() if value != self.values.get(key)}
+        action = "is not configured, and takes another broker's value"
+        self._add(changed, action)
+        longest_ms = max((response.offsets_retention_ms for response in responses), default=0)
+        return self._keep_offsets(longest_ms, action) or bool(changed)
+
+    def _keep_offsets(self, retention_ms: int, action: str) -> bool:
+        """Lengthen the retention of offsets, unless it is configured. Return whether it has changed."""
+        settings = self._settings
+        is_configured = settings.explicit_offsets_retention or settings.offsets_retention_ms != OFFSETS_RETENTION_MS
+        if is_configured or retention_ms <= self.offsets_retention_ms:
+            return False
+        self.offsets_retention_ms = retention_ms
+        _log.warning(
+            "limits.offsets_retention_ms %s %d because its default can delete offsets; set it explicitly",
+            *(action, retention_ms),
+        )
+        return True
+
+    def _safer(self, key: str, current: str | None, other: str) -> str:
+        """Return a value that keeps what `current`, or the default if that is None, and `other` keep."""
+        if current is None and self._is_new:
+            return other
+        own = {} if current is None else {key: current}
+        if current is not None and not _keeps_more({key: other}, own):
+            return current
+        return _KEEP_ALL[key] if key in _KEEP_ALL and _keeps_more(own, {key: other}) else other
+
+    def _add(self, values: Mapping[str, str], action: str) -> None:
+        for key, value in sorted(values.items()):
+            self.values[key] = value
             _log.warning(
                 "log.%s %s %s because its default can delete records; set it explicitly",
-                *(field_name(key), action, values[key]),
+                *(field_name(key), action, value or '""'),
             )
-        return bool(omitted)
 
     def _protective(self) -> dict[str, str]:
         return {key: value for key, value in self.values.items() if _keeps_more({key: value}, {})}
 
+    def _protective_offsets_ms(self) -> int:
+        return max(self.offsets_retention_ms, OFFSETS_RETENTION_MS)
+
     def _store(self) -> None:
+        offsets_ms = self._protective_offsets_ms()
         try:
             write_checked(self._fs, self._path, _KIND, self._protective())
+            if offsets_ms != self._stored_offsets_ms:
+                write_checked(self._fs, self._offsets_path, _OFFSETS_KIND, offsets_ms)
+                self._stored_offsets_ms = offsets_ms
         except OSError as error:  # a broker with a full disk must still start (S7)
             _log.warning("%s cannot be written: %s", self._path, error)
 
@@ -120,6 +204,15 @@ def _read(fs: FileSystem, path: str) -> dict[str, str]:
         return {}
     except (CorruptState, InvalidConfig, msgspec.ValidationError):
         raise CorruptState(f"{path} is damaged; check the broker's log.* settings, then delete the file") from None
+
+
+def _read_offsets_retention(fs: FileSystem, path: str) -> int:
+    try:
+        return msgspec.convert(read_checked(fs, path, _OFFSETS_KIND), int)
+    except FileNotFoundError:
+        return OFFSETS_RETENTION_MS
+    except (CorruptState, msgspec.ValidationError):
+        raise CorruptState(f"{path} is damaged; check limits.offsets_retention_ms, then delete the file") from None
 
 
 def _keeps_more(settings: dict[str, str], other: dict[str, str]) -> bool:

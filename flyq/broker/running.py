@@ -30,6 +30,7 @@ from flyq.broker.services.served_partitions import AllPartitions
 from flyq.broker.tiered_monitoring import tiered_snapshots
 from flyq.broker.tiered_storage import TieredStorage
 from flyq.broker.transactions.manager import TransactionManager
+from flyq.host.concurrency.tasks import start_loop
 from flyq.model.ids import PartitionId
 from flyq.model.request import Peer
 from flyq.replica.maintenance.secondary import SecondaryIndexes
@@ -78,6 +79,16 @@ class RunningBroker:
             resources.settings.housekeeping_seconds,
         )
         stops.push_async_callback(self.plugins.stop)
+        if control_plane.calls is not None:
+            arguments = control_plane.calls, cluster.image, partial(self._defaults_changed, cluster, logs)
+            stops.callback(start_loop("flyq-retention-defaults", resources.defaults.follow, *arguments).cancel)
+
+    def _defaults_changed(self, cluster: ClusterContext, logs: LogContext) -> None:
+        """Apply the retention settings that this broker has taken from another."""
+        self.partitions.defaults_changed()
+        groups, retention_ms = self.groups.driver, self._resources.defaults.offsets_retention_ms
+        groups.offsets_retention_ms = cluster.offsets_retention_ms = retention_ms
+        groups.report_deletion = ExpiredOffsets(logs, retention_ms).report
 
     def _contexts(self, directory: LockedDirectory) -> tuple[ClusterContext, LogContext]:
         resources, control_plane, partitions = self._resources, self.control_plane, self.partitions
@@ -89,7 +100,7 @@ class RunningBroker:
             cluster_id=directory.cluster_id,
             consensus=control_plane.consensus,
             advertised=settings.advertised,
-            topic_defaults=dict(resources.defaults.values),
+            topic_defaults=resources.defaults.values,
             make_room=resources.disk_reserve.make_room,
             disk_full=partitions.context.recheck_disk,
             raft=control_plane.raft,
@@ -100,7 +111,7 @@ class RunningBroker:
             peer_calls=control_plane.calls,
             consensus_until=control_plane.consensus_until,
             max_transaction_timeout_ms=settings.max_transaction_timeout_ms,
-            offsets_retention_ms=settings.offsets_retention_ms,
+            offsets_retention_ms=resources.defaults.offsets_retention_ms,
             monotonic=resources.clock.monotonic,
             lineage=directory.lineage,
             created_since_0_9=directory.created_since_0_9,

@@ -89,6 +89,8 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     initial_topics: Sequence[NewTopic] = ()
     oauth: tuple[Provider, ...] = ()
     offsets_retention_ms: int = OFFSETS_RETENTION_MS
+    explicit_offsets_retention: bool = False
+    """Whether `offsets_retention_ms` is configured, even if with its built-in value."""
     address_warnings: Sequence[str] = ()
     remote_url: str = ""
     """The store of tiered topics, or an empty string."""

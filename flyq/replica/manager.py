@@ -270,15 +270,22 @@ class PartitionManager:
             elif _is_recovered_here(change.after, self._broker_id):
                 self._close_if_damaged(change.after)
         self.driver.apply(self.directory.image, delta)
-        for topic in delta.reconfigured:
-            config = self.local_logs.config(topic)
-            for state in topic.partitions:
-                self.driver.configure(state.id, config)
+        self._configure(delta.reconfigured)
         for change in delta.changed:
             if (partition := self.directory.online.get(change.after.id)) is not None:
                 partition.clear_repaired_damage()
                 if change.after.leader_epoch != change.before.leader_epoch or change.after.isr != change.before.isr:
                     partition.watchers.changed()
+
+    def defaults_changed(self) -> None:
+        """Apply this broker's changed topic defaults to its replicas."""
+        self._configure(self.directory.image.topics_by_id.values())
+
+    def _configure(self, topics: Iterable[TopicState]) -> None:
+        for topic in topics:
+            config = self.local_logs.config(topic)
+            for state in topic.partitions:
+                self.driver.configure(state.id, config)
 
     def _close_if_damaged(self, state: PartitionState) -> None:
         """Take offline a replica that was found damaged before this unclean recovery, for `_replace_damaged` to reopen.

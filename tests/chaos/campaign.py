@@ -11,6 +11,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -111,8 +112,9 @@ async def campaign(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
     if TIERED in plan.tuning:
         (store := tiered.store_of(directory)).mkdir(parents=True)
         settings["FLYQ_STORAGE__REMOTE_URL"] = str(store)
+    settings_of = partial(plan.tuning.of_broker, plan.seed)
     async with open_environment(
-        directory, privileged=privileged, settings=settings, racks="racks" in plan.tuning
+        directory, privileged=privileged, settings=settings, settings_of=settings_of, racks="racks" in plan.tuning
     ) as env:
         context = FaultContext(env, 1 + plan.seed % len(env.cluster.nodes), plan.limits)
         context.has_sole_replicas = plan.tuning.replicas == 1

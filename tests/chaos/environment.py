@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 from tests.support.clusters.cluster import Node, ProcessCluster
@@ -60,11 +60,18 @@ class ChaosEnvironment:
 
 @contextlib.asynccontextmanager
 async def open_environment(
-    directory: Path, *, privileged: bool, settings: dict[str, str] | None = None, racks: bool = False
+    directory: Path,
+    *,
+    privileged: bool,
+    settings: dict[str, str] | None = None,
+    settings_of: Callable[[int], dict[str, str]] = lambda broker_id: {},
+    racks: bool = False,
 ) -> AsyncIterator[ChaosEnvironment]:
     """Yield a running cluster. Processes, namespaces, mounts and loop devices are always removed afterwards."""
     if not privileged:
         cluster = ProcessCluster(directory, settings=settings, kafka=True)
+        for node in cluster.nodes.values():
+            node.settings |= settings_of(node.node_id)
         async with with_follower_reads(cluster) if racks else cluster:
             yield ChaosEnvironment(cluster, None, {})
         return
@@ -72,6 +79,7 @@ async def open_environment(
         cluster = NetnsCluster(directory, network, settings, kafka=True)
         disks = {}
         for node in cluster.nodes.values():
+            node.settings |= settings_of(node.node_id)
             disks[node.node_id] = disk = LoopDisk(node.directory, DISK_MIB)
             stack.callback(disk.unmount)
             disk.mount()

@@ -16,7 +16,7 @@ from tests.chaos.workload import EXACT, MIXED, WORKLOADS
 NAMES = {
     "workloads": (*WORKLOADS, *slowed.WORKLOADS),
     "faults": tuple(KNOWN),
-    "settings": (*tuning.SETTINGS, tuning.TIERED),
+    "settings": (*tuning.SETTINGS, tuning.FLUSH_POLICIES, tuning.TIERED),
 }
 ON_REQUEST = frozenset({tuning.TIERED, *tiered.FAULTS})
 """Asking for one of these draws them all, except in `corrupt`."""
@@ -25,6 +25,13 @@ _NEED_SEGMENTS = frozenset({"damaged-segment", "damaged-segment-in-use", "torn-t
 _PRIVILEGED = frozenset({*PRIVILEGED, *slowed.PRIVILEGED, *tuning.PRIVILEGED, "outbox"})
 _NEED_REPLICAS = frozenset(damage.FAULTS) - {"damaged-index"} | {"read-only", "held-read-only", "reverted-disk"}
 """These destroy a replica's records or make them unreadable, so the workloads need another replica."""
+_NEED_GROUP_POLICY = frozenset(KNOWN) - {
+    "kill-one", "kill-raft-leader", "kill-partition-leader", "kill-two", "kill-all", "kill-again", "pause",
+    "pause-leader", "pause-two", "pause-briefly", "stall", "clock-jump", "rolling-restart", "held-dead", "quiet-dead",
+    "cut-off", "deafened", "muted", "broken-link", "flapping", "loss", "slow-link", "port-cut", "port-delay",
+    "held-port-cut", "held-link-cut", "held-link-delay", *scaling.FAULTS, *tiered.FAULTS,
+}  # fmt: skip
+"""The checks of all other faults may assume that every acknowledged record has been flushed."""
 
 
 class Draw(NamedTuple):
@@ -50,7 +57,9 @@ def _chances(mode: str) -> dict[str, float]:
     """Return the features of a campaign, each with the probability that it is drawn."""
     chances = dict.fromkeys(WORKLOADS, 0.5) | dict.fromkeys(tuning.SETTINGS, 0.35) | {"compaction": 0.6}
     chances["no-journal"] = 0.25
+    chances["broker-settings"] = 0.8
     if mode == "chaos":
+        chances[tuning.FLUSH_POLICIES] = 0.25
         chances |= dict.fromkeys(slowed.WORKLOADS, 0.3) | dict.fromkeys(ALL, 0.3)
         return chances | dict.fromkeys(LONG_OUTAGES | QUIET, 0.12)  # Each takes as long as ten others.
     chances |= dict.fromkeys(rounds.INTERLUDES, 0.25)
@@ -77,6 +86,8 @@ def draw(mode: str, seed: int, choices: Choices, *, privileged: bool) -> Draw:
     excluded = {*choices.excluded, *(name for group in choices.only for name in NAMES[group] if name not in forced)}
     if not forced.isdisjoint(_NEED_REPLICAS):
         excluded.add("one-replica")
+    if not forced.isdisjoint(_NEED_GROUP_POLICY):
+        excluded.add(tuning.FLUSH_POLICIES)
     if "narrow-links" in forced:  # The queues of `slow-links` are deeper than I22 allows.
         excluded.add("slow-links")
     if not forced.isdisjoint({"damaged-journal", "small-journal"}):
@@ -93,6 +104,7 @@ def draw(mode: str, seed: int, choices: Choices, *, privileged: bool) -> Draw:
     drawn = forced | {name for name, roll in rolls.items() if roll < 1}
     impossible = {
         *(_NEED_REPLICAS if "one-replica" in drawn else ()),
+        *(_NEED_GROUP_POLICY if tuning.FLUSH_POLICIES in drawn else ()),
         *(() if MIXED.topic in drawn else scaling.FAULTS),
         *(["narrow-links"] if "slow-links" in drawn else ()),
         *(["damaged-journal"] if "no-journal" in drawn else ()),

@@ -7,7 +7,7 @@ import pytest
 from tests.chaos import damage, rounds, scaling, slowed
 from tests.chaos.campaign import PRIVILEGED, Plan, phases
 from tests.chaos.swarm import NAMES, ON_REQUEST, Choices, draw
-from tests.chaos.tuning import SETTINGS
+from tests.chaos.tuning import SETTINGS, Tuning
 
 SEEDS = range(200)
 MODES = ("chaos", "powercut", "corrupt")
@@ -47,6 +47,14 @@ def test_every_draw_can_run(mode):
         assert not drawn >= {"narrow-links", "slow-links"}
         assert "mixed" in drawn or drawn.isdisjoint(scaling.FAULTS)
         assert "one-replica" not in drawn or drawn & damage.FAULTS.keys() <= {"damaged-index"}
+
+
+def test_each_broker_draws_its_own_settings():
+    tuning = Tuning({"broker-settings", "flush-policies"})
+    first, second, third = (tuning.of_broker(7, broker) for broker in (1, 2, 3))
+    assert {it.pop("FLYQ_LOG__FLUSH_POLICY") for it in (first, second, third)} == {"group", "interval", "os"}
+    assert first != second != third
+    assert not any(features("chaos", seed) >= {"flush-policies", "power-cut-all"} for seed in SEEDS)
 
 
 def test_an_unprivileged_draw_needs_no_namespace():

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import random
+
 from flyq.model.limits import KIB
 
 SETTINGS = (
     "one-replica", "produce-quota", "fetch-quota", "slow-links", "backlog", "compaction", "short-timeouts",
     "small-broker-limits", "small-client-limits", "small-journal", "no-journal", "racks", "lowest-level",
+    "broker-settings",
 )  # fmt: skip
 TIERED = "tiered"
 """A further setting, which is drawn only on request."""
+FLUSH_POLICIES = "flush-policies"
+"""Gives each broker another flush policy. The checks then cannot know what a disk fault may lose, so there is none."""
 PRIVILEGED = frozenset({"slow-links"})
 _BACKLOG_RECORDS = 2_000
 _SMALL_BROKER_LIMITS = {
@@ -19,6 +24,22 @@ _SMALL_BROKER_LIMITS = {
     "FLYQ_STORAGE__FLUSH_THREADS": "1",
     "FLYQ_STORAGE__OPEN_SEGMENT_FILES": "16",
 }
+_BROKER_CHOICES = {
+    "FLYQ_LOG__RETENTION_MS": ("30d", "-1"),
+    "FLYQ_LOG__SEGMENT_BYTES": ("1MiB", "16MiB"),
+    "FLYQ_LOG__INDEX_INTERVAL_BYTES": ("256", "1024"),
+    "FLYQ_LOG__FILE_DELETE_DELAY_MS": ("10s", "5min"),
+    "FLYQ_LOG__FLUSH_MS": ("50", "1min"),
+    "FLYQ_LOG__FLUSH_MAX_UNFLUSHED_BYTES": ("1MiB", "16MiB"),
+    "FLYQ_LOG__MAX_MESSAGE_BYTES": ("4MiB", "6MiB"),
+    "FLYQ_LOG__VALIDATE_RECORDS": ("header",),
+    "FLYQ_LIMITS__MAX_TRANSACTION_TIMEOUT_MS": ("10min", "1h"),
+    "FLYQ_LIMITS__OFFSETS_RETENTION_MS": ("1d", "30d"),
+    "FLYQ_STORAGE__FLUSH_THREADS": ("2", "8"),
+    "FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS": ("1s", "3s"),
+    "FLYQ_STORAGE__COMPACTION_KEY_BYTES": ("16MiB",),
+}
+"""With `broker-settings`, each broker takes one of a setting's values, or omits the setting."""
 _COMPACTION = {
     "cleanup.policy": "compact",
     "segment.ms": 10_000,
@@ -53,6 +74,14 @@ class Tuning(frozenset[str]):
             # As in an upgraded cluster, the workloads then raise the feature level during the faults.
             | self._when("lowest-level", {"FLYQ_BROKER__INITIAL_FEATURE_LEVEL": "1"})
         )
+
+    def of_broker(self, seed: int, broker_id: int) -> dict[str, str]:
+        """Return the settings that only this broker has."""
+        rng = random.Random(f"{seed} broker {broker_id}")
+        drawn = {name: rng.choice((*values, "")) for name, values in _BROKER_CHOICES.items()}
+        own = {name: value for name, value in drawn.items() if value and name not in self.broker}
+        policy = ("group", "interval", "os")[(seed + broker_id) % 3]
+        return self._when("broker-settings", own) | self._when(FLUSH_POLICIES, {"FLYQ_LOG__FLUSH_POLICY": policy})
 
     @property
     def keyed_topic(self) -> dict[str, object]:

@@ -57,6 +57,7 @@ from flyq.replica.core.messages import (
 from flyq.replica.core.outputs import Now
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.steps import (
+    ApplyConfig,
     BeginEpoch,
     CompareBatch,
     FlushAll,
@@ -612,7 +613,7 @@ class Follower:
         if isinstance(step, Reset):
             self.matched = self._store.log.log_end_offset
         self._apply_queued(now)
-        if isinstance(step, MoveStart | NarrowReport):
+        if isinstance(step, ApplyConfig | MoveStart | NarrowReport):
             self._acknowledge()
 
     def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:

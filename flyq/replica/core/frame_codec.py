@@ -21,7 +21,17 @@ from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC, MAX_PAYLOAD, MAX_PEER_PA
 from flyq.records.batch_scan import MAX_OFFSET, scan_run
 from flyq.records.header import PREFIX_SIZE, BatchHeader, check_batch
 from flyq.records.verified_runs import list_headers
-from flyq.replica.core.messages import AHEAD, MAX_ENTRIES, NONE, OK, PartitionAck, PartitionPush, PeerFrame
+from flyq.replica.core.messages import (
+    AHEAD,
+    MAX_ENTRIES,
+    NONE,
+    OK,
+    ROUND_BITS,
+    ROUND_MASK,
+    PartitionAck,
+    PartitionPush,
+    PeerFrame,
+)
 
 VERSION: Final = 2
 _MIN_RUN_BATCHES: Final = 4
@@ -29,6 +39,9 @@ _MIN_RUN_BATCHES: Final = 4
 MAX_BATCHES_PER_PUSH: Final = 100_000
 """Bounds the number of batch headers that a follower parses for one push."""
 _MAX_VALUE: Final = 2**62
+_FLUSH_POLICIES: Final = ["", "group", "interval", "os"]
+"""By their codes, which a push has above its round."""
+_FLUSH_POLICY_BITS: Final = {policy: code << ROUND_BITS for code, policy in enumerate(_FLUSH_POLICIES)}
 
 
 class _Range(NamedTuple):
@@ -81,7 +94,7 @@ _PUSH: Final = _Layout(
     _Range("log_start", 0, _MAX_VALUE),
     _Range("horizon", 0, _MAX_VALUE),
     _Range("generation", 0, _MAX_VALUE),
-    _Range("round", 0, _MAX_VALUE),
+    _Range("round", 0, _MAX_VALUE - 1),
     _Range("size", 0, MAX_PAYLOAD),
     _Range("producers", 0, MAX_PAYLOAD),
 )
@@ -120,7 +133,8 @@ def encode_frame(frame: PeerFrame) -> tuple[bytes, list[Buffer]]:
     parts: list[Buffer] = []
     for push in frame.pushes:
         data, producers = push.data, push.producers
-        heads.append(_PUSH.packed.pack(*push.fields()[:-2], len(data), len(producers)))
+        round_and_policy = push.round | _FLUSH_POLICY_BITS[push.flush_policy]
+        heads.append(_PUSH.packed.pack(*push.fields()[:-4], round_and_policy, len(data), len(producers)))
         if len(data):
             parts.append(data)
         if len(producers):
@@ -148,7 +162,10 @@ def decode_frame(head: Buffer, payload: Buffer) -> PeerFrame:
         end = data_end + fields[-1]
         if end > len(view):
             raise InvalidRequest(f"the pushes declare more than the {len(view)} bytes of the payload")
-        push: Any = (*fields[:-2], view[begin:data_end], view[data_end:end] if end > data_end else b"")
+        round_and_policy = fields[-3]
+        producers = view[data_end:end] if end > data_end else b""
+        policy = _FLUSH_POLICIES[round_and_policy >> ROUND_BITS]
+        push: Any = (*fields[:-3], round_and_policy & ROUND_MASK, view[begin:data_end], producers, policy)
         pushes.append(PartitionPush(*push))
         begin = end
     if begin != len(view):

@@ -59,7 +59,16 @@ from flyq.replica.core.outputs import Now, WriteOutcome
 from flyq.replica.core.produce import Batches, ProduceQueue
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.state import ReplicationState
-from flyq.replica.core.steps import BeginEpoch, FlushAll, MoveStart, Prepare, ReadAhead, ReleaseReserve, Step
+from flyq.replica.core.steps import (
+    ApplyConfig,
+    BeginEpoch,
+    FlushAll,
+    MoveStart,
+    Prepare,
+    ReadAhead,
+    ReleaseReserve,
+    Step,
+)
 from flyq.replica.core.store import FOREVER, Store
 from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import ProducerRows
@@ -413,7 +422,10 @@ class Leader:
             if unreachable := self._shared.unreachable:
                 new_isr = without_unreachable(new_isr or isr, isr, unreachable, self.min_insync)
                 new_isr = None if new_isr == set(isr) else new_isr
-            if impaired := self._shared.image.impaired:
+            impaired = self._shared.image.impaired
+            if self.pusher.deferring_flushes:
+                impaired = impaired.union(self.pusher.deferring_flushes)
+            if impaired:
                 new_isr = without_impaired(new_isr or isr, self._shared.me, impaired, self.min_insync)
                 new_isr = None if new_isr == set(isr) else new_isr
             if self._shared.image.demoted:
@@ -476,6 +488,8 @@ class Leader:
     def resume(self, step: Step | None, now: Now) -> None:
         """Continue after an exclusive step has completed."""
         self.pusher.tail.clear()  # the cache of recent appends may be stale, because some steps change the log
+        if isinstance(step, ApplyConfig):
+            self.pusher.reconfigured()
         if isinstance(step, MoveStart):
             self._follower_starts.step_done(step)
             if step.fingerprint != NONE:

@@ -18,6 +18,9 @@ MAX_ENTRIES: Final = 2_000
 """The maximum number of pushes, and of acks, in one frame. Bounds the work of decoding it."""
 NONE: Final = -1
 """An absent or unknown offset or epoch."""
+ROUND_BITS: Final = 60
+"""On the wire, the bits above a push's round hold its flush policy. Releases up to 0.10.0 echo them in their acks."""
+ROUND_MASK: Final = (1 << ROUND_BITS) - 1
 
 # Ack codes (F1, F3, L14). Every code except `OK` is a rejection (nack).
 OK: Final = 0
@@ -51,15 +54,16 @@ class PartitionPush(_Message):
     `prev_epoch` is the epoch of `prev_offset`, or -1 if it is unknown (below the leader's log start). `horizon` and
     `generation` are the leader's tombstone horizon and compaction generation (S8). `round` counts the leader's rewinds,
     and the ack echoes it. In a push from the leader's log start, `producers` is the producer snapshot at that offset,
-    for a follower that resets its log (F6). The snapshot is empty if there are no producers.
+    for a follower that resets its log (F6). The snapshot is empty if there are no producers. `flush_policy` is the
+    leader's, or empty if that is a release up to 0.10.0 (F11).
 
     The tombstone horizon is the offset below which compaction has removed tombstones. A rewind is the leader going back
     to an earlier offset after a rejection or a lost push.
     """
 
     __slots__ = (
-        "data", "epoch_start", "generation", "high_watermark", "horizon", "leader_epoch", "log_start", "partition",
-        "prev_epoch", "prev_offset", "producers", "round", "topic_id",
+        "data", "epoch_start", "flush_policy", "generation", "high_watermark", "horizon", "leader_epoch", "log_start",
+        "partition", "prev_epoch", "prev_offset", "producers", "round", "topic_id",
     )  # fmt: skip
 
     def __init__(
@@ -77,6 +81,7 @@ class PartitionPush(_Message):
         round: int,
         data: Buffer = b"",
         producers: Buffer = b"",
+        flush_policy: str = "",
     ) -> None:
         self.topic_id = topic_id
         self.partition = partition
@@ -91,16 +96,18 @@ class PartitionPush(_Message):
         self.round = round
         self.data = data
         self.producers = producers
+        self.flush_policy = flush_policy
 
     def fields(self) -> tuple[Any, ...]:
         return (
             self.topic_id, self.partition, self.leader_epoch, self.epoch_start, self.prev_offset, self.prev_epoch,
             self.high_watermark, self.log_start, self.horizon, self.generation, self.round, self.data, self.producers,
+            self.flush_policy,
         )  # fmt: skip
 
     def with_payload(self, data: Buffer, producers: Buffer) -> PartitionPush:
         """Return a copy that has other buffers."""
-        arguments: tuple[Any, ...] = (*self.fields()[:-2], data, producers)
+        arguments: tuple[Any, ...] = (*self.fields()[:-3], data, producers, self.flush_policy)
         return PartitionPush(*arguments)
 
     @property

@@ -1,4 +1,4 @@
-"""One replica of a partition: its role, pending steps and damage state (L1, F1, S5).
+"""One replica of a partition: its role, pending steps, configuration and damage state (L1, F1, F11, S5).
 
 A step is a disk operation that runs in a worker thread. A new role (leader or follower) starts once the log is idle. A
 step from the previous leader epoch may still be in flight until then, but nothing more is appended for that epoch
@@ -14,6 +14,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from flyq.metadata.commands.commands import PartitionAtEpoch
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import CorruptLog, FlyqError, NotLeader, OffsetOutOfRange, PartitionOffline, StorageFull
@@ -21,6 +23,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.messages import PartitionAck, PartitionPush, copy_if_empty
+from flyq.replica.core.older_flushes import OlderLeader
 from flyq.replica.core.outputs import Now
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.steps import (
@@ -57,7 +60,13 @@ class Replica:
         self.damage: CorruptLog | None = None
         """The corruption that was found, if any. A damaged replica neither serves nor acknowledges (S5)."""
         self._shared = shared
+        self._own_config = log.config
         self._config = log.config
+        """The configuration that the log must have: this broker's, but on a follower with the leader's flush policy."""
+        self._leader_policy = ""
+        """The flush policy in the latest push, or empty if it is unknown."""
+        self._older_leader: OlderLeader | None = None
+        """Set if the leader does not state its flush policy, and this replica's is not `group`."""
         self._damaged_in_epoch = -1
         self._drop_requested_at = float("-inf")
         self._must_mark_damage = False
@@ -95,6 +104,10 @@ class Replica:
         """Apply the partition's new metadata."""
         epoch_changed = state.leader_epoch != self.state.leader_epoch
         self.state, self.min_insync = state, min_insync
+        if epoch_changed:
+            self._older_leader = None
+            if state.leader == self._shared.me:
+                self._use_leader_policy("")
         self._update_flush()
         self.store.compared |= self.is_in_sync_follower
         if epoch_changed:
@@ -119,12 +132,33 @@ class Replica:
             self._shared.peer_restarts.accept(self._shared.image, self.state, self.min_insync)
 
     def _update_flush(self) -> None:
-        """Flush continuously, whatever the flush policy, while a reassignment is adding this replica (A3)."""
-        self.store.flush.eager = self._shared.me in self.state.adding
+        """Flush continuously, whatever the policy, as a new replica (A3) or if an older leader may need it (F11)."""
+        me, older = self._shared.me, self._older_leader
+        may_be_awaited = older is not None and (older.awaits_flushes or me not in self.state.isr)
+        self.store.flush.eager = may_be_awaited or me in self.state.adding
+
+    def _use_leader_policy(self, policy: str) -> None:
+        self._leader_policy = policy
+        own = self._own_config
+        self._config = own if policy in ("", own.flush_policy) else replace(own, flush_policy=policy)
+
+    def _follow_flush_policy(self, push: PartitionPush, now: Now) -> None:
+        """Flush as the current leader's push requires (F11)."""
+        if push.flush_policy != self._leader_policy:
+            self._use_leader_policy(push.flush_policy)
+            self._run_deferred(now)
+        if not push.flush_policy and self.store.policy != "group":
+            older = self._older_leader or OlderLeader()
+            self._older_leader = older
+            older.pushed(push, now.seconds)
+            self._update_flush()
+            self.store.flush_if_due(now)
 
     def configure(self, config: TopicConfig, now: Now) -> None:
         """Apply a new topic configuration as soon as the log is idle."""
-        self._config = config
+        keeps_policy = config.flush_policy == self._own_config.flush_policy
+        self._own_config = config
+        self._use_leader_policy(self._leader_policy if keeps_policy else "")  # the leader gets the new policy too
         self._run_deferred(now)
 
     def refresh(self, now: Now) -> None:
@@ -275,6 +309,8 @@ class Replica:
                 self.role.pushed(sender, push, now)
             except CorruptLog as error:
                 self.damaged(error, now)
+            if push.leader_epoch == self.state.leader_epoch and sender == self.state.leader:
+                self._follow_flush_policy(push, now)
             if not self.store.settled:
                 self._accept_restarts()
         elif self.role is None and self.damage is None and (early_push := copy_if_empty(push)) is not None:

@@ -112,6 +112,8 @@ class Faults:
             "min.insync.replicas": str(rng.choice((1, 2, 2, 2, 3))),
             **self.extra_configs(),
         }
+        if self.world.broker_settings is not None:
+            configs = self.world.broker_settings.leave_to_brokers(configs)
         factor = min(brokers, rng.choice((1, 2, 3, 3, 3)))
         name = f"t{self.topic_number % 3}"
         self.world.propose(0, CreateTopic(name, rng.choice((1, 1, 2, 3)), factor, configs))
@@ -340,7 +342,10 @@ class Faults:
         self._alter("min.insync.replicas", self.rng.choice("123"))
 
     def alter_flush(self) -> None:
-        self._alter("flush.policy", self.rng.choice(POLICIES))
+        if self.world.broker_settings is None or self.rng.random() < 0.3:
+            self._alter("flush.policy", self.rng.choice(POLICIES))
+        elif state := self.any_partition():
+            self.world.propose(0, AlterTopicConfigs(state.topic_id, {}, ["flush.policy"]))
 
     def recreate_topic(self) -> None:
         """Delete a topic and create another with the same name."""

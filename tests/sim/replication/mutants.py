@@ -118,6 +118,12 @@ def f5_unclean_recovery_is_ignored() -> Patches:
 
 
 @mutant
+def f11_leader_policy_is_ignored() -> Patches:
+    """F11: a follower flushes by its own broker's policy."""
+    yield Replica, "_follow_flush_policy", lambda self, push, now: None
+
+
+@mutant
 def f6_unflushed_is_acknowledged() -> Patches:
     """F6, S2: under `group`, a follower acknowledges unflushed records."""
 
@@ -527,6 +533,7 @@ TRAPS = {
 def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> Detection | None:
     degraded = MUTANTS[name].__module__ == degraded_mutants.__name__
     modes = {"evict": "evict" in name, "moves": name.startswith("a"), "disks": degraded, "outage": degraded}
+    modes["settings"] = name.startswith("f11")
     run = partial(run_seed, steps=steps, raft=False, trap=TRAPS.get(name), **modes)
     return search(lambda: patched(MUTANTS[name]()), run, first, seeds)
 

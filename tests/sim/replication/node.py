@@ -88,6 +88,8 @@ class Node:
         self.engine: ReplicationEngine | None = None
         self.lease: Lease | None = None
         self.rack: str | None = None
+        self.topic_defaults: dict[str, str] = {}
+        """The `log` settings of the current process."""
         self.sessions: Sessions | None = None
         self.disk: Disk | None = None
         self.registration: Registration | None = None
@@ -115,6 +117,8 @@ class Node:
         self.process_number += 1
         self.state = STARTING
         world.trace("start", self.id, self.process_number)
+        if world.broker_settings is not None:
+            self.topic_defaults = world.broker_settings.draw(self.id)
         self.load_metadata()
         self.manager = LogManager(self.fs, DATA, CLUSTER, self.clock, FileCache(), broker_id=self.id)
         tracker = self.manager.lock()
@@ -146,7 +150,7 @@ class Node:
         return TopicConfig(segment_bytes=4096) if topic is None else self._config(topic)
 
     def _config(self, topic: TopicState) -> TopicConfig:
-        return parse_topic_config(self.image.effective_configs(topic))
+        return parse_topic_config(self.topic_defaults | self.image.effective_configs(topic))
 
     def _register(self) -> None:
         registration, manager = self.registration, self.manager

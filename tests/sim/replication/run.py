@@ -10,6 +10,7 @@ Each seed chooses its features, unless a flag sets them for all seeds:
 - In about half of the seeds, brokers report full disks (`--disks`). One seed in eight ends with a broker that is dead
   or full for 30 s (`--outage`, which implies `--disks`). Both flags have a `--no-` form.
 - In about half of the seeds, brokers have racks, whose readers use followers (`--racks`, `--no-racks`).
+- In about half of the seeds, each broker draws its `log` settings at every start (`--settings`, `--no-settings`).
 - One seed in five instead reverts disks to earlier states, with its own checker (`--reverts`, `--no-reverts`).
 - One seed in ten instead has tiered topics (`--tiered`, `--no-tiered`).
 
@@ -26,6 +27,7 @@ import logging
 import random
 import sys
 
+from tests.sim.replication.broker_settings import BrokerSettings
 from tests.sim.replication.compacting import CompactingFaults, CompactingWorld
 from tests.sim.replication.demotions import Demotions
 from tests.sim.replication.disks import DiskFaults
@@ -66,6 +68,7 @@ def run_seed(
     trap: str | None = None,
     racks: bool | None = False,
     demotions: bool | None = False,
+    settings: bool | None = False,
 ) -> World:
     """Run one seed, then heal the cluster. Raises `AssertionError` with the command that replays the run.
 
@@ -73,6 +76,7 @@ def run_seed(
     compacted topics with an ideal log. `late_acks` sets the trap of that name. `evict` sets a producer limit that
     causes evictions. `moves` adds reassignments. `disks` adds disk reports, and may empty the logs before healing.
     `outage` checks I20. `trap` names a method of `Traps` that is triggered repeatedly as replicas join the ISR.
+    `settings` gives each broker its own `log` settings.
     """
     rng = random.Random(seed)
     brokers = rng.choice((3, 3, 3, 3, 5, 5, 1))
@@ -104,6 +108,9 @@ def run_seed(
     demotions = random.Random(f"demotions {seed}").random() < 0.3 if demotions is None else demotions
     if demotions:
         Demotions(faults).schedule()
+    settings = random.Random(f"settings {seed}").random() < 0.5 if settings is None else settings
+    if settings:
+        world.broker_settings = BrokerSettings(world)
     liveness = Liveness(faults)
     try:
         with world.clients.producers.patched_limits():
@@ -126,6 +133,7 @@ def run_seed(
             f"{' --evict' if evict else ''} --{'' if moves else 'no-'}moves "
             f"--{'' if disks else 'no-'}disks --{'' if outage else 'no-'}outage{f' --trap {trap}' if trap else ''}"
             f" --{'' if racks else 'no-'}racks --{'' if demotions else 'no-'}demotions"
+            f" --{'' if settings else 'no-'}settings"
         ) from error
     return world
 
@@ -164,9 +172,12 @@ def main() -> int:
     parser.add_argument("--reverts", action=argparse.BooleanOptionalAction, help="reverts in every seed or in none")
     parser.add_argument("--tiered", action=argparse.BooleanOptionalAction, help="tiering in every seed or in none")
     parser.add_argument("--racks", action=argparse.BooleanOptionalAction, help="rack readers in every seed or in none")
+    settings = "different settings on each broker in every seed or in none"
+    parser.add_argument("--settings", action=argparse.BooleanOptionalAction, help=settings)
     options = parser.parse_args()
     logging.disable(logging.WARNING)  # full disks are expected
     modes = ("raft", "compact", "late_acks", "evict", "moves", "disks", "outage", "trap", "racks", "demotions")
+    modes += ("settings",)
     chosen = {name: getattr(options, name) for name in modes}
     is_mixed = all(getattr(options, name) == parser.get_default(name) for name in (*modes, "reverts", "tiered"))
 

@@ -18,6 +18,7 @@ QUICK = [
     "f3_previous_record_is_not_checked",
     "f4_overlap_epochs_are_not_checked",
     "f6_unflushed_is_acknowledged",
+    "f11_leader_policy_is_ignored",
     "l1_pending_writes_succeed",
     "l4_matched_counts_as_flushed",
     "l5_proposed_members_do_not_count",

@@ -16,6 +16,7 @@ from flyq.model.errors import EngineError, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.core.frame_codec import decode_frame, encode_frame
 from flyq.replica.liveness.sessions import REFUSED_SECONDS
+from tests.sim.replication.broker_settings import BrokerSettings
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.consensus import Consensus
 from tests.sim.replication.network import PEER, RAFT, Message, Network
@@ -49,6 +50,7 @@ class World:
         self.quiet = False
         """Background work such as compaction has ended too."""
         self.reports_disks = False
+        self.broker_settings: BrokerSettings | None = None
         self.kept_down: set[int] = set()
         self.io = 0.001
         self.proposal_loss = 0.0

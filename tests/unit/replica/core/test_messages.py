@@ -29,7 +29,8 @@ pushes = st.builds(
     log_start=offsets,
     horizon=offsets,
     generation=offsets,
-    round=offsets,
+    round=st.integers(0, 2**60 - 1),
+    flush_policy=st.sampled_from(["", "group", "interval", "os"]),
     data=st.binary(max_size=50),
     producers=st.binary(max_size=20),
 )

@@ -1,0 +1,62 @@
+"""A rolling upgrade that changes `log` settings at the same time (F11)."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.compat.deployment import deploy, start
+from tests.compat.versions import CURRENT, on_releases
+from tests.support.clusters.traffic import Traffic
+
+pytestmark = pytest.mark.heavy
+
+
+def secured_traffic(cluster):
+    login = {"ssl": cluster.tls, "user": cluster.access.user, "password": cluster.access.password}
+    return Traffic(cluster, senders=1, rate=10, client=login)
+
+
+async def restart(cluster, version, node, **settings):
+    """Restart a broker, and let it lead again."""
+    admin = (await cluster.client()).admin
+
+    async def leads():
+        await admin.elect_leaders(await cluster.partitions(), raise_errors=False)
+        return any(state.leader == node.node_id for state in (await cluster.partitions()).values())
+
+    assert await node.stop() == 0
+    await start(version, node, **settings)
+    await cluster.until(leads, f"{node!r} leads")
+
+
+@on_releases("0.10.0")
+async def test_an_upgrade_that_changes_settings_and_its_rollback(release, tmp_path):
+    changed = {"FLYQ_LOG__FLUSH_POLICY": "os", "FLYQ_LOG__RETENTION_MS": "30d"}
+    async with deploy(release, tmp_path / "cluster", "cluster") as cluster, secured_traffic(cluster) as traffic:
+        for version, settings in ((CURRENT, changed), (release, {})):
+            for node in cluster.nodes.values():
+                await restart(cluster, version, node, **settings)
+                await traffic.acknowledged(10)
+                await cluster.in_sync()
+        await traffic.verify()
+        assert not traffic.errors
+
+
+@on_releases("0.10.0")
+async def test_an_older_follower_that_does_not_flush_is_named(release, tmp_path):
+    async with deploy(release, tmp_path / "cluster", "cluster") as cluster, secured_traffic(cluster) as traffic:
+        admin, older = (await cluster.client()).admin, cluster.nodes[3]
+        for node in cluster.others(older):
+            await restart(cluster, CURRENT, node)
+            await cluster.in_sync()
+        assert await older.stop() == 0
+        await start(release, older, FLYQ_LOG__FLUSH_POLICY="os")
+
+        async def has_notice():
+            return any(it.code == "flush-policy" for it in (await admin.describe_brokers())[1].notices)
+
+        await cluster.until(has_notice, "the leader names the cause")
+        await traffic.acknowledged(10)
+        await admin.alter_cluster_configs({"flush.policy": "group"})
+        await traffic.verify()
+        assert not await has_notice()
