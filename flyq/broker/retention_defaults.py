@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -65,8 +65,8 @@ class RetentionDefaults:
         self._complete = False
         self._is_new = False
         """Whether the broker has no partitions yet, so that no value can delete records that its default has kept."""
-        self._asked: dict[int, int] = {}
-        """By broker, the incarnation that has responded."""
+        self._known: dict[int, int] = {}
+        """By broker, the incarnation whose complete settings this one has received."""
 
     def load(self, *, has_partitions: bool) -> None:
         """Add the remembered settings, and remember the result.
@@ -91,10 +91,10 @@ class RetentionDefaults:
         if calls is None:
             return
         responses = await self._ask(calls, image(), image().brokers)
-        while self._unasked(image()) and not any(response.complete for response in responses):
+        while self._unknown(image()) - responses.keys() and not any(it.complete for it in responses.values()):
             await asyncio.sleep(_RETRY_SECONDS)
-            responses += await self._ask(calls, image(), self._unasked(image()))
-        if self._adopt(responses):
+            responses |= await self._ask(calls, image(), self._unknown(image()))
+        if self._adopt(responses.values()):
             await asyncio.to_thread(self._store)
         self._complete = True
         self._is_new = False
@@ -103,7 +103,8 @@ class RetentionDefaults:
         """Until cancelled, add the settings of each broker that has started since it last responded."""
         while True:
             await asyncio.sleep(_FOLLOW_SECONDS)
-            if self._adopt(await self._ask(calls, image(), self._unasked(image()))):
+            responses = await self._ask(calls, image(), self._unknown(image()))
+            if self._adopt(responses.values()):
                 on_change()
                 await asyncio.to_thread(self._store)
 
@@ -112,32 +113,35 @@ class RetentionDefaults:
         values = self._protective() | {_OFFSETS_KEY: str(self._protective_offsets_ms())}
         return cbor.encode([self._complete, values]), ()
 
-    def _unasked(self, image: MetadataImage) -> list[int]:
-        """Return the other unfenced brokers that have not responded in their current incarnation."""
-        return [
+    def _unknown(self, image: MetadataImage) -> set[int]:
+        """Return the other unfenced brokers that have not given complete settings in their current incarnation."""
+        return {
             peer
             for peer, broker in image.brokers.items()
-            if peer != self._settings.broker_id and not broker.fenced and self._asked.get(peer) != broker.incarnation
-        ]
+            if peer != self._settings.broker_id and not broker.fenced and self._known.get(peer) != broker.incarnation
+        }
 
-    async def _ask(self, calls: Calls, image: MetadataImage, peers: Iterable[int]) -> list[_Response]:
-        async def ask(peer: int) -> _Response | None:
+    async def _ask(self, calls: Calls, image: MetadataImage, peers: Iterable[int]) -> dict[int, _Response]:
+        """Return the responses of those `peers` that give one in time."""
+        responses: dict[int, _Response] = {}
+
+        async def ask(peer: int) -> None:
             try:
                 body, _ = await calls.call(peer, Method.DESCRIBE_RETENTION, cbor.encode([]), timeout=_CALL_SECONDS)
-                complete, values = msgspec.convert(cbor.decode(body), tuple[bool, dict[str, str]])
-                offsets_ms = msgspec.convert(values.get(_OFFSETS_KEY, 0), int, strict=False)
+                response = responses[peer] = _parse_response(body)
+                is_final = response.complete
             except UnsupportedVersion:  # a release up to 0.4.0
-                complete, values, offsets_ms = False, {}, 0
+                responses[peer], is_final = _Response(False, {}, 0), True
             except (FlyqError, msgspec.ValidationError) as error:
                 _log.debug("broker %d did not report its retention: %s", peer, error)
-                return None
-            self._asked[peer] = image.brokers[peer].incarnation
-            return _Response(complete, {key: values[key] for key in RETENTION_KEYS if key in values}, offsets_ms)
+                return
+            if is_final:
+                self._known[peer] = image.brokers[peer].incarnation
 
-        responses = await asyncio.gather(*(ask(peer) for peer in sorted(peers) if peer != self._settings.broker_id))
-        return [response for response in responses if response is not None]
+        await asyncio.gather(*(ask(peer) for peer in peers if peer != self._settings.broker_id))
+        return dict(sorted(responses.items()))
 
-    def _adopt(self, responses: Sequence[_Response]) -> bool:
+    def _adopt(self, responses: Collection[_Response]) -> bool:
         """For each omitted setting, take the value that keeps the most. Return whether any has changed."""
         safest: dict[str, str] = {}
         for response in responses:
@@ -195,6 +199,12 @@ class RetentionDefaults:
                 self._stored_offsets_ms = offsets_ms
         except OSError as error:  # a broker with a full disk must still start (S7)
             _log.warning("%s cannot be written: %s", self._path, error)
+
+
+def _parse_response(body: bytes) -> _Response:
+    complete, values = msgspec.convert(cbor.decode(body), tuple[bool, dict[str, str]])
+    offsets_ms = msgspec.convert(values.get(_OFFSETS_KEY, 0), int, strict=False)
+    return _Response(complete, {key: values[key] for key in RETENTION_KEYS if key in values}, offsets_ms)
 
 
 def _read(fs: FileSystem, path: str) -> dict[str, str]:

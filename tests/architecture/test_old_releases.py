@@ -16,6 +16,7 @@ OLD_CLIENT = "an old client made the request, or wrote the file"
 LOW_LEVEL = "the cluster's feature level allows a rollback to the release"
 OLD_CLUSTER = "the cluster is not known to be newer than the release"
 CONDITIONS = {
+    "broker/monitoring/health.py": [OLD_BROKER],
     "broker/services/admin/export.py": [OLD_CLIENT, OLD_CLIENT],
     "broker/services/admin/reassignments.py": [LOW_LEVEL],
     "cli/admin/apply/command.py": [LOW_LEVEL],

@@ -4,6 +4,7 @@ import itertools
 
 import pytest
 
+from flyq.app.config import load_config
 from tests.chaos import damage, rounds, scaling, slowed
 from tests.chaos.campaign import PRIVILEGED, Plan, phases
 from tests.chaos.swarm import NAMES, ON_REQUEST, Choices, draw
@@ -55,6 +56,13 @@ def test_each_broker_draws_its_own_settings():
     assert {it.pop("FLYQ_LOG__FLUSH_POLICY") for it in (first, second, third)} == {"group", "interval", "os"}
     assert first != second != third
     assert not any(features("chaos", seed) >= {"flush-policies", "power-cut-all"} for seed in SEEDS)
+
+
+def test_a_broker_accepts_the_settings_that_it_draws():
+    tuning = Tuning({"broker-settings", "flush-policies"})
+    for seed in range(20):
+        config, _ = load_config(None, tuning.of_broker(seed, 1), {"broker.data_dir": "data"})
+        assert not config.warnings()
 
 
 def test_an_unprivileged_draw_needs_no_namespace():

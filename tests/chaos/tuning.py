@@ -37,7 +37,7 @@ _BROKER_CHOICES = {
     "FLYQ_LIMITS__OFFSETS_RETENTION_MS": ("1d", "30d"),
     "FLYQ_STORAGE__FLUSH_THREADS": ("2", "8"),
     "FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS": ("1s", "3s"),
-    "FLYQ_STORAGE__COMPACTION_KEY_BYTES": ("16MiB",),
+    "FLYQ_STORAGE__COMPACTION_KEY_BYTES": ("32MiB",),
 }
 """With `broker-settings`, each broker takes one of a setting's values, or omits the setting."""
 _COMPACTION = {

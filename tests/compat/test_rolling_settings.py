@@ -30,8 +30,14 @@ async def restart(cluster, version, node, **settings):
 
 
 @on_releases("0.10.0")
-async def test_an_upgrade_that_changes_settings_and_its_rollback(release, tmp_path):
-    changed = {"FLYQ_LOG__FLUSH_POLICY": "os", "FLYQ_LOG__RETENTION_MS": "30d"}
+@pytest.mark.parametrize("policy", ["os", "interval"])
+async def test_an_upgrade_that_changes_settings_and_its_rollback(release, tmp_path, policy):
+    changed = {
+        "FLYQ_LOG__FLUSH_POLICY": policy,
+        "FLYQ_LOG__FLUSH_MS": "1h",
+        "FLYQ_LOG__RETENTION_MS": "30d",
+        "FLYQ_LIMITS__OFFSETS_RETENTION_MS": "30d",
+    }
     async with deploy(release, tmp_path / "cluster", "cluster") as cluster, secured_traffic(cluster) as traffic:
         for version, settings in ((CURRENT, changed), (release, {})):
             for node in cluster.nodes.values():
@@ -57,6 +63,7 @@ async def test_an_older_follower_that_does_not_flush_is_named(release, tmp_path)
 
         await cluster.until(has_notice, "the leader names the cause")
         await traffic.acknowledged(10)
+        await traffic.stop()  # the repair must not depend on further writes
         await admin.alter_cluster_configs({"flush.policy": "group"})
         await traffic.verify()
         assert not await has_notice()

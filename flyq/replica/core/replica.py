@@ -159,6 +159,8 @@ class Replica:
         keeps_policy = config.flush_policy == self._own_config.flush_policy
         self._own_config = config
         self._use_leader_policy(self._leader_policy if keeps_policy else "")  # the leader gets the new policy too
+        if isinstance(self.role, Leader):
+            self.role.pusher.reconfigured()  # also if this broker's own value is unchanged, so that no step runs
         self._run_deferred(now)
 
     def refresh(self, now: Now) -> None:

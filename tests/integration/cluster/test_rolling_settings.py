@@ -59,7 +59,7 @@ CHANGES = {
         "log.message_timestamp_after_max_ms": "1h",
         "storage.housekeeping_interval_ms": "200",
         "storage.compaction_bytes_per_second": "1MiB",
-        "storage.compaction_key_bytes": "16MiB",
+        "storage.compaction_key_bytes": "32MiB",
     },
     "membership": {
         "broker.rack": "rack-{id}",
@@ -130,8 +130,8 @@ async def lead_one_partition_each(cluster, admin):
     await cluster.until(is_balanced, "every broker leads a partition")
 
 
-async def keys_of(client):
-    return [record.key async for batch in client.read("t") for record in batch.records]
+async def keys_of(client, topic="t"):
+    return [record.key async for batch in client.read(topic) for record in batch.records]
 
 
 @pytest.mark.heavy
@@ -161,26 +161,30 @@ async def test_a_rolling_change_and_its_reversal(tmp_path, group):
 
 
 @pytest.mark.slow
-async def test_a_running_broker_that_missed_a_longer_retention_keeps_the_records(tmp_path):
+@pytest.mark.parametrize("is_down", [False, True])
+async def test_a_broker_that_missed_a_longer_retention_keeps_the_records(tmp_path, is_down):
     async with ProcessCluster(tmp_path, 3, {"FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS": "100"}, shim=False) as cluster:
-        client, (*changed, missed) = await cluster.client(), cluster.nodes.values()
+        client, (changed, _, missed) = await cluster.client(), cluster.nodes.values()
         small = {"num_partitions": PARTITIONS, "configs": {"segment.bytes": 4096}}
         week = {"num_partitions": PARTITIONS, "configs": {"segment.bytes": 4096, "retention.ms": "7d"}}
         await client.admin.create_topics({"t": small, "week": week})
-        for node in changed:
-            await cluster.in_sync()
-            assert await node.stop() == 0
-            await node.start(FLYQ_LOG__RETENTION_MS="30d", FLYQ_LIMITS__OFFSETS_RETENTION_MS="10d")
+        await cluster.in_sync()
+        if is_down:
+            assert await missed.stop() == 0
+        await changed.kill()
+        await changed.start(FLYQ_LOG__RETENTION_MS="30d", FLYQ_LIMITS__OFFSETS_RETENTION_MS="10d")
+        if is_down:
+            await missed.start()
         await cluster.until(lambda: missed.log.read_text().count("takes another broker's value") == 2, "it adopts")
         await cluster.in_sync()
-        await client.admin.elect_leaders(await cluster.partitions(), raise_errors=False)
 
         async def leads_both():
+            await client.admin.elect_leaders(await cluster.partitions(), raise_errors=False)
             partitions = await cluster.partitions()
             return {tp.topic for tp, state in partitions.items() if state.leader == missed.node_id} == {"t", "week"}
 
         async def week_has_expired():
-            return not [batch async for batch in client.read("week") if batch.records]
+            return len(await keys_of(client, "week")) <= PARTITIONS  # the active segments stay
 
         await cluster.until(leads_both, "it leads a partition of each topic")
         ten_days_ago = int((time.time() - 10 * 86_400) * 1000)

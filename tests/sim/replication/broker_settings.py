@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 CHOICES = {
     "flush.policy": ("group", "group", "interval", "os"),
-    "flush.ms": ("20", "150", "60000"),
+    "flush.ms": ("20", "150", "5000"),  # a pending flush must be over before the check of I19 ends
     "flush.messages": ("3", "10000"),
     "segment.bytes": ("4096", "8192", "65536"),
     "index.strategy": ("sparse-bytes", "per-batch"),

@@ -1,39 +1,75 @@
 """Which values a broker takes from the others for the retention settings that it omits."""
 
+import asyncio
+from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 
+from flyq.broker import retention_defaults
 from flyq.broker.retention_defaults import RetentionDefaults
 from flyq.broker.settings import BrokerSettings
 from flyq.model import cbor
+from flyq.model.errors import BrokerUnreachable
 from tests.support.storage.sim_filesystem import SimFileSystem
 
 MONTH = "2592000000"
-AGE, POLICY = "retention.ms", "cleanup.policy"
+AGE, POLICY, STRATEGY, OFFSETS = "retention.ms", "cleanup.policy", "retention.strategy", "offsets.retention.ms"
+
+
+@pytest.fixture(autouse=True)
+def without_pauses(monkeypatch):
+    monkeypatch.setattr(retention_defaults, "_RETRY_SECONDS", 0)
+    monkeypatch.setattr(retention_defaults, "_FOLLOW_SECONDS", 0)
+
+
+class Others:
+    """Brokers 2 and up. Each gives its responses in turn and repeats the last; None means that it is unreachable."""
+
+    def __init__(self, *responses):
+        self.responses = dict(enumerate(responses, 2))
+        self.brokers = {n: SimpleNamespace(fenced=False, incarnation=1) for n in (1, *self.responses)}
+        self.calls = Counter()
+
+    async def call(self, peer, method, body, timeout):
+        self.calls[peer] += 1
+        queued = self.responses[peer]
+        response = queued.pop(0) if len(queued) > 1 else queued[0]
+        if response is None:
+            raise BrokerUnreachable("no connection")
+        return cbor.encode(list(response)), b""
+
+
+def running(*values):
+    return Others(*([(True, each)] for each in values))
 
 
 async def started(fs, others, *, has_partitions=True, **settings):
-    async def call(peer, method, body, timeout):
-        return cbor.encode([True, others[peer - 2]]), b""
-
     fs.make_dirs("/data")
-    brokers = {n: SimpleNamespace(fenced=False, incarnation=1) for n in range(1, len(others) + 2)}
     defaults = RetentionDefaults(fs, BrokerSettings("/data", **settings))
     defaults.load(has_partitions=has_partitions)
-    await defaults.inherit(SimpleNamespace(call=call), lambda: SimpleNamespace(brokers=brokers))
+    await asyncio.wait_for(defaults.inherit(others, lambda: others), 10)
     return defaults
 
 
-async def start(fs, others, **options):
-    return (await started(fs, others, **options)).values
+async def start(fs, values, **options):
+    return (await started(fs, running(*values), **options)).values
+
+
+async def follow_until_changed(defaults, others):
+    changed = asyncio.Event()
+    task = asyncio.create_task(defaults.follow(others, lambda: others, changed.set))
+    try:
+        await asyncio.wait_for(changed.wait(), 10)
+    finally:
+        task.cancel()
 
 
 async def test_a_longer_retention_of_offsets_is_taken_and_remembered():
-    async def retention_ms(others, **settings):
-        return (await started(fs, others, **settings)).offsets_retention_ms
+    async def retention_ms(values, **settings):
+        return (await started(fs, running(*values), **settings)).offsets_retention_ms
 
-    fs, longer = SimFileSystem(1), [{"offsets.retention.ms": MONTH}, {}]
+    fs, longer = SimFileSystem(1), [{OFFSETS: MONTH}, {}]
     assert await retention_ms(longer) == await retention_ms([{}]) == int(MONTH)
     assert await retention_ms(longer, offsets_retention_ms=5000) == 5000
     assert await retention_ms(longer, explicit_offsets_retention=True) == await retention_ms([{}]) == 604_800_000
@@ -46,7 +82,48 @@ async def test_the_longest_retention_is_taken_and_remembered():
     assert await start(fs, [{AGE: MONTH}], explicit_topic_defaults=frozenset({AGE})) == {}
 
 
+@pytest.mark.parametrize("key", ["min.compaction.lag.ms", "delete.retention.ms"])
+async def test_the_longest_delay_of_compaction_is_taken(key):
+    assert await start(SimFileSystem(1), [{key: "172800000"}, {key: MONTH}, {key: "259200000"}]) == {key: MONTH}
+
+
 @pytest.mark.parametrize(("has_partitions", "policy"), [(True, ""), (False, "compact")])
 async def test_another_brokers_compaction_deletes_no_stored_records(has_partitions, policy):
     fs, others = SimFileSystem(1), [{POLICY: "compact"}, {POLICY: "compact"}]
     assert await start(fs, others, has_partitions=has_partitions) == await start(fs, others) == {POLICY: policy}
+
+
+@pytest.mark.parametrize("strategies", [("mine", "yours"), ("none", "mine"), ("mine", "none")])
+async def test_a_new_broker_keeps_what_two_strategies_keep(strategies):
+    others = [{STRATEGY: name} for name in strategies]
+    assert await start(SimFileSystem(1), others, has_partitions=False) == {STRATEGY: "none"}
+
+
+async def test_equal_brokers_cause_no_warning(caplog):
+    values = {AGE: MONTH, OFFSETS: MONTH}
+    await start(fs := SimFileSystem(1), [values])
+    caplog.clear()
+    await start(fs, [values])
+    assert "another broker's value" not in caplog.text
+
+
+async def test_a_start_waits_for_one_broker_with_complete_settings():
+    others = Others([(False, {}), (False, {}), (True, {AGE: MONTH})], [None])
+    assert (await started(SimFileSystem(1), others)).values == {AGE: MONTH}
+
+
+async def test_a_start_waits_neither_for_starting_nor_for_fenced_brokers():
+    others = Others([(False, {AGE: MONTH})], [None])
+    others.brokers[3].fenced = True
+    assert (await started(SimFileSystem(1), others)).values == {AGE: MONTH}
+
+
+@pytest.mark.parametrize("key", [AGE, OFFSETS])
+async def test_a_running_broker_asks_only_the_broker_that_has_restarted(key):
+    others = running({}, {})
+    defaults = await started(SimFileSystem(1), others)
+    others.responses[3] = [None, (False, {}), (True, {key: MONTH})]
+    others.brokers[3].incarnation = 2
+    await follow_until_changed(defaults, others)
+    assert (defaults.values | {OFFSETS: str(defaults.offsets_retention_ms)})[key] == MONTH
+    assert others.calls == {2: 1, 3: 4}

@@ -79,3 +79,17 @@ def test_an_older_follower_that_does_not_flush_leaves_the_isr(echoed, flushed, d
         bench.advance(5)
     assert bench.replica.leader.pusher.deferring_flushes == deferring
     assert {tuple(proposal.isr) for proposal in bench.out.isr_proposals} == ({(1, 2)} if deferring else set())
+
+
+def test_an_older_follower_rejoins_an_idle_partition_once_the_cluster_sets_the_policy():
+    bench = Bench(1, "group")
+    bench.produce("a")
+    bench.run()
+    bench.ack(2, 1)
+    for _ in range(2):
+        bench.ack(3, 1, 0, round=ECHOED_POLICY)
+        bench.advance(5)
+    assert bench.replica.leader.pusher.deferring_flushes == {3}
+    bench.replica.configure(bench.log.config, bench.now)  # the leader already had that policy
+    bench.ack(3, 1, round=ECHOED_POLICY)
+    assert not bench.replica.leader.pusher.deferring_flushes
