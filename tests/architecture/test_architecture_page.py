@@ -14,6 +14,10 @@ ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "ARCHITECTURE.md").read_text()
 
 
+def section(heading):
+    return PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+
+
 def test_the_page_has_at_most_2000_words():
     assert len(PAGE.split()) <= 2000
 
@@ -23,7 +27,7 @@ def test_the_page_names_no_module():
 
 
 def test_the_table_has_every_package_and_the_layers_of_the_broker():
-    table = re.findall(r"(?m)^\|([\w ]+)\| (`.+?`) \|", PAGE)
+    table = re.findall(r"(?m)^\|([\w ]+)\| (`.+?`) \|", section("Packages"))
     parts = {part.strip(): number for number, (part, _) in enumerate(table) if part.strip()}
     rows = [re.findall(r"\w+", packages) for _, packages in table]
     assert list(parts) == ["Broker", "Client", "Application kit"]
@@ -36,7 +40,7 @@ def test_the_table_has_every_package_and_the_layers_of_the_broker():
 
 
 def test_the_table_of_features_names_only_directories_that_exist():
-    rows = re.findall(r"(?m)^\|[^|]+\| (`.+`) \| (`.+`) \|$", PAGE.partition("## Features")[2])
+    rows = re.findall(r"(?m)^\|[^|]+\| (`.+`) \| (`.+`) \|$", section("Features"))
     directories = [
         ROOT / top / name
         for row in rows
