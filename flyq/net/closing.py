@@ -6,7 +6,8 @@ Closing must neither duplicate nor lose writes:
 - Closing a socket with unread data resets it, and the client may then miss those responses. So the connection lingers:
   it stops sending, and reads until the client closes too.
 - Writes with acks=0 are never resent, so they are still read and appended ("drained") if the connection closes because
-  of a shutdown, a quota or an expired session. They are dropped after an error or a revoked login.
+  of a shutdown, a quota or an expired session, or if its TLS stream ends before they were read. They are dropped after
+  an error or a revoked login.
 """
 
 from __future__ import annotations
@@ -79,7 +80,7 @@ class Event(Enum):
     FAIL = auto()
     """A protocol error, a timeout or the end of a session."""
     FAIL_AND_DRAIN = auto()
-    """A quota or an expired session ends the connection of a client that writes with acks=0."""
+    """A quota, an expired session or the end of a TLS stream ends a connection that may have writes with acks=0."""
     EOF = auto()
     """The client sends no more, but may still read."""
     FINISHED = auto()

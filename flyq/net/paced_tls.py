@@ -8,8 +8,10 @@ counted here.
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
 
 from flyq.host.filesystem import Buffer
@@ -38,6 +40,7 @@ class PacedTls(asyncio.Transport):
         self.is_full = False
         """Whether the transport has requested a pause in writing."""
         self._closing = self._closed = False
+        self._unread = b""
         transport.set_write_buffer_limits(high=CHUNK_BYTES)
 
     def write(self, data: Buffer) -> None:
@@ -91,6 +94,21 @@ class PacedTls(asyncio.Transport):
 
     def is_closing(self) -> bool:
         return self._closing or self._transport.is_closing()
+
+    @property
+    def is_closed_locally(self) -> bool:
+        """Whether `close` or `abort` was called."""
+        return self._closing or self._closed
+
+    def unread_input(self) -> bytes:
+        """Return the data that the event loop has received but not delivered. Call this only after the stream ends."""
+        ssl_object = self._transport.get_extra_info("ssl_object")
+        pieces = [self._unread]
+        with suppress(ssl.SSLError):  # no further record is complete and valid
+            while piece := ssl_object.read(CHUNK_BYTES):
+                pieces.append(piece)
+        self._unread = b"".join(pieces)
+        return self._unread
 
     def pause_reading(self) -> None:
         self._transport.pause_reading()

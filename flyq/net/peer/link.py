@@ -245,7 +245,8 @@ class Link(asyncio.BufferedProtocol):
 
     def abort(self) -> None:
         self._closing = True
-        if self._transport is not None:
+        # asyncio raises if a transport is aborted after it has sent its buffer and closed.
+        if self._transport is not None and not self.closed.done():
             self._transport.abort()
 
     # -- frames ---------------------------------------------------------------------------------------------
