@@ -30,6 +30,7 @@ from tests.chaos.rounds import plan_rounds
 from tests.chaos.swarm import NAMES, Choices, Draw, draw
 from tests.chaos.tuning import Tuning
 from tests.support.programs import conda
+from tests.support.storage.loop_disk import FILE_SYSTEMS
 
 CLUSTER_MINUTES = 5.0
 CLUSTER_ROUNDS = 5
@@ -65,6 +66,7 @@ def make_parser() -> argparse.ArgumentParser:
     for group, option in _ONLY.items():
         text = f"use exactly these {group}  [drawn]"
         parser.add_argument(option, dest=group, nargs="*", metavar="NAME", choices=sorted(NAMES[group]), help=text)
+    parser.add_argument("--file-system", choices=FILE_SYSTEMS, default="ext4", help="of the disks in powercut  [ext4]")
     parser.add_argument("--dry-run", action="store_true", help="only print the draws")
     parser.add_argument("--directory", type=Path, help="put the data here  [temporary]")
     return parser
@@ -94,6 +96,7 @@ def make_draw(args: argparse.Namespace, seed: int, *, privileged: bool) -> Draw:
 def make_plan(args: argparse.Namespace, seed: int, drawn: Draw) -> Plan:
     """Build the plan for the command line arguments."""
     plan = Plan(seed, drawn.faults, workloads=drawn.workloads, tuning=Tuning(drawn.settings), first=args.forced)
+    plan = plan._replace(file_system=args.file_system)
     return (
         plan._replace(seconds=60 * args.minutes) if args.mode == "chaos" else plan_rounds(args.mode, plan, args.rounds)
     )
@@ -108,6 +111,7 @@ def repeat_command(args: argparse.Namespace, seed: int) -> str:
     }
     options = {"--with": args.forced or None, "--without": args.excluded or None}
     options |= {option: getattr(args, group) for group, option in _ONLY.items()}
+    options["--file-system"] = None if args.file_system == "ext4" else [args.file_system]
     words = " ".join(word for option, names in options.items() if names is not None for word in (option, *names))
     return f"make {args.mode} {length[args.mode]} SEED={seed}" + (f" ARGS='{words}'" if words else "")
 
@@ -149,7 +153,9 @@ def main(argv: Sequence[str]) -> int:
     parser = make_parser()
     args = parser.parse_args(argv)
     first_seed = secrets.randbits(31) if args.seed is None else args.seed
-    reason = why_unprivileged()
+    if args.file_system != "ext4" and args.mode != "powercut":
+        parser.error("only powercut takes --file-system, because the fault read-only needs ext4")
+    reason = why_unprivileged(args.file_system)
     if reason and args.mode == "powercut":
         print(f"cannot simulate power cuts: {reason}", file=sys.stderr)
         return 2

@@ -95,6 +95,7 @@ class Plan(NamedTuple):
     interludes: Sequence[str] = ()
     repeats_ineffective: bool = False
     first: Collection[str] = ()
+    file_system: str = "ext4"
 
 
 class Outcome(NamedTuple):
@@ -114,7 +115,12 @@ async def campaign(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
         settings["FLYQ_STORAGE__REMOTE_URL"] = str(store)
     settings_of = partial(plan.tuning.of_broker, plan.seed)
     async with open_environment(
-        directory, privileged=privileged, settings=settings, settings_of=settings_of, racks="racks" in plan.tuning
+        directory,
+        privileged=privileged,
+        settings=settings,
+        settings_of=settings_of,
+        racks="racks" in plan.tuning,
+        file_system=plan.file_system,
     ) as env:
         context = FaultContext(env, 1 + plan.seed % len(env.cluster.nodes), plan.limits)
         context.has_sole_replicas = plan.tuning.replicas == 1

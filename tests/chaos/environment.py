@@ -24,21 +24,22 @@ _PROGRAMS = {
     "tc": "iproute2",
     "iptables": "iptables",
     "nsenter": "util-linux",
-    "mkfs.ext4": "e2fsprogs",
     "mount": "mount",
     "umount": "mount",
 }
 """The required programs, and the Debian package of each."""
+_MKFS_PACKAGES = {"ext4": "e2fsprogs", "xfs": "xfsprogs"}
 
 
-def why_unprivileged() -> str:
+def why_unprivileged(file_system: str = "ext4") -> str:
     """Return why network namespaces and loop disks are unavailable, or "". Installs missing programs if possible."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1" or os.geteuid() != 0:
         return "network namespaces and loop devices need root and FLYQ_TEST_PRIVILEGED=1"
-    for name, package in _PROGRAMS.items():
+    programs = _PROGRAMS | {f"mkfs.{file_system}": _MKFS_PACKAGES[file_system]}
+    for name, package in programs.items():
         if shutil.which(name) is None:
             install(package)
-    missing = [name for name in _PROGRAMS if shutil.which(name) is None]
+    missing = [name for name in programs if shutil.which(name) is None]
     return f"this machine has no {', '.join(missing)}" if missing else ""
 
 
@@ -66,6 +67,7 @@ async def open_environment(
     settings: dict[str, str] | None = None,
     settings_of: Callable[[int], dict[str, str]] = lambda broker_id: {},
     racks: bool = False,
+    file_system: str = "ext4",
 ) -> AsyncIterator[ChaosEnvironment]:
     """Yield a running cluster. Processes, namespaces, mounts and loop devices are always removed afterwards."""
     if not privileged:
@@ -80,7 +82,7 @@ async def open_environment(
         disks = {}
         for node in cluster.nodes.values():
             node.settings |= settings_of(node.node_id)
-            disks[node.node_id] = disk = LoopDisk(node.directory, DISK_MIB)
+            disks[node.node_id] = disk = LoopDisk(node.directory, DISK_MIB, file_system=file_system)
             stack.callback(disk.unmount)
             disk.mount()
             _move_data_to_disk(node, disk)

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.support.storage.loop_disk import LoopDisk, require_privileges
+from tests.support.storage.loop_disk import FILE_SYSTEMS, LoopDisk, require_privileges
 
 pytestmark = pytest.mark.privileged
 
@@ -16,3 +16,22 @@ def test_a_disk_that_is_in_use_is_unmounted(tmp_path):
     with (disk.directory / "file").open("wb"):
         disk.unmount()
         assert not os.path.ismount(disk.directory)
+
+
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+def test_a_power_cut_keeps_only_flushed_data(tmp_path, file_system):
+    require_privileges(f"mkfs.{file_system}", "losetup", "mount", "umount")
+    disk = LoopDisk(tmp_path, 320, file_system=file_system)
+    path = disk.directory / "file"
+    disk.mount()
+    try:
+        with path.open("wb", buffering=0) as file:
+            file.write(b"flushed")
+            os.fsync(file.fileno())
+            file.write(b" and lost")
+        disk.cut_power()
+        disk.unmount()
+        disk.mount()
+        assert path.read_bytes().rstrip(b"\0") == b"flushed"
+    finally:
+        disk.unmount()

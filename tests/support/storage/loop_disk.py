@@ -1,4 +1,4 @@
-"""A private ext4 disk on a loop device, which a test can fill, make read-only, freeze or power off."""
+"""A private ext4 or XFS disk on a loop device, which a test can fill, make read-only, freeze or power off."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from pathlib import Path
 
 import pytest
 
-_EXT4_IOC_SHUTDOWN = 0x8004587D
+FILE_SYSTEMS = {"ext4": ("-F", "-m", "0", "-O", "has_journal"), "xfs": ("-f",)}
+"""The options for each one's mkfs. XFS needs at least 300 MiB."""
+_SHUTDOWN = 0x8004587D
+"""Both `EXT4_IOC_SHUTDOWN` and `XFS_IOC_GOINGDOWN`, which also have the same flags."""
 _FIFREEZE, _FITHAW = 0xC0045877, 0xC0045878
 _FLUSH, _NO_LOG_FLUSH = 0, 2
 
@@ -32,15 +35,14 @@ def require_privileges(*programs: str) -> None:
 class LoopDisk:
     """A disk image that is mounted at `directory` between `mount` and `unmount`."""
 
-    def __init__(self, parent: Path, mib: int, *mkfs_options: str) -> None:
+    def __init__(self, parent: Path, mib: int, *mkfs_options: str, file_system: str = "ext4") -> None:
+        self.file_system = file_system
         self.image = parent / "disk.img"
         self.directory = parent / "disk"
         self.directory.mkdir()
         with self.image.open("wb") as file:
             file.truncate(mib << 20)
-        subprocess.run(
-            ["mkfs.ext4", "-q", "-F", "-m", "0", *mkfs_options, str(self.image)], check=True, capture_output=True
-        )
+        _run(f"mkfs.{file_system}", "-q", *FILE_SYSTEMS[file_system], *mkfs_options, str(self.image))
 
     def mount(self) -> None:
         """Mount the image on a new loop device, since another program's mount namespace may still hold the old one."""
@@ -51,8 +53,10 @@ class LoopDisk:
                 _run("cp", "--sparse=always", str(self.image), str(copy))
                 copy.replace(self.image)
             device = _run("losetup", "--find", "--show", str(self.image)).strip()
+            # XFS would refuse the image while the old device is still mounted.
+            options = ("-o", "nouuid") if self.file_system == "xfs" else ()
             try:
-                _run("mount", device, str(self.directory))
+                _run("mount", *options, device, str(self.directory))
             finally:
                 _run("losetup", "--detach", device)  # Takes effect once the device is unused.
         except subprocess.CalledProcessError as error:
@@ -94,7 +98,7 @@ class LoopDisk:
             raise OSError(f"{self.directory} is not mounted")
         fd = os.open(self.directory, os.O_RDONLY)
         try:
-            fcntl.ioctl(fd, _EXT4_IOC_SHUTDOWN, struct.pack("I", flags))
+            fcntl.ioctl(fd, _SHUTDOWN, struct.pack("I", flags))
         finally:
             os.close(fd)
 
