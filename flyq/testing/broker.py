@@ -66,6 +66,7 @@ class FlyqBroker(Helpers):
                 "listen.port": 0,
                 "kafka.enabled": True,
                 "kafka.port": 0,
+                "storage.journal_bytes": 0,  # the journal only makes flushes faster, and a test broker skips them
                 # Stay within the test process's limit on open files, so that the broker does not warn about it.
                 "limits.max_connections": min(MAX_CONNECTIONS, descriptor_budget(MAX_OPEN_SEGMENT_FILES).connections),
             }
