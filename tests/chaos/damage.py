@@ -203,7 +203,15 @@ async def checkpoint(context: FaultContext, step: Step) -> None:
 async def consensus(context: FaultContext, step: Step) -> None:
     """Corrupt the Raft journal, snapshot, term file or marker."""
     await context.wait_until_healthy()
-    await _corrupt_and_restart(context, step, lambda: [*(context.corruption_target.data / "raft").iterdir()])
+    await _corrupt_and_restart(context, step, lambda: _raft_files(context.corruption_target.data / "raft"))
+
+
+def _raft_files(directory: Path) -> list[Path]:
+    """Return the files, after shortening the zeros at the journal's end, so that most damage hits its entries."""
+    journal = directory / "journal"
+    data = journal.read_bytes()
+    os.truncate(journal, min(len(data), len(data.rstrip(b"\0")) + BLOCK))
+    return [*directory.iterdir()]
 
 
 def damage_journal(file: Path, rng: random.Random) -> str:

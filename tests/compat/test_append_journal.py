@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from flyq.model.ids import TopicPartition
 from tests.compat.checks import assert_healthy
 from tests.compat.deployment import deploy, launch, start
 from tests.compat.versions import CURRENT, JOURNAL_RELEASES, TIMEOUT, on_releases
@@ -60,4 +61,45 @@ async def test_a_journal_restores_its_records_in_the_other_version(release, tmp_
         await start(reader, node)
         async with client.consumer("t", auto_offset_reset="earliest") as consumer:
             assert [(await consumer.getone()).value for _ in range(count)].count(value) == PARTITIONS
+        await assert_healthy(cluster)
+
+
+def has_both_journals(node):
+    data = (node.data / "raft/journal").read_bytes()
+    return data.endswith(bytes(1000)) and (node.data / "append-journal").exists()
+
+
+@on_releases("0.10.0")
+@pytest.mark.parametrize("kind", ["standalone", "cluster"])
+async def test_a_rolling_upgrade_is_rolled_back_after_a_kill(release, tmp_path, kind):
+    """The release gets a lone producer's append journal, and a Raft journal that ends with zeros."""
+    partition, values = TopicPartition("t", 0), []
+    async with deploy(release, tmp_path, kind) as cluster, asyncio.timeout(TIMEOUT):
+        nodes, client = list(cluster.nodes.values()), await cluster.client()
+        await client.admin.create_topics({"t": {"num_partitions": 1, "replication_factor": len(nodes)}})
+
+        async def write_and_commit(upgraded):
+            """Return once the `upgraded` brokers have those files."""
+            async with client.producer() as producer:
+                while True:
+                    for _ in range(20):
+                        values.append(b"%d" % len(values))
+                        await producer.send_and_wait("t", values[-1])
+                    await client.admin.reset_group_offsets("g", {partition: len(values)})
+                    if all(map(has_both_journals, upgraded)):
+                        return
+
+        for count, node in enumerate(nodes, 1):
+            assert await node.stop() == 0
+            await start(CURRENT, node)
+            await cluster.in_sync()
+            await write_and_commit(nodes[:count])
+        for node in nodes:  # all at once, so that no broker can repair another
+            await node.kill()
+        await start(release, *nodes)
+        await cluster.in_sync()
+        assert (await client.admin.group_offsets("g"))[partition].offset == len(values)
+        await write_and_commit([])
+        async with client.consumer("t", auto_offset_reset="earliest") as consumer:
+            assert [(await consumer.getone()).value for _ in values] == values
         await assert_healthy(cluster)

@@ -403,7 +403,7 @@ async def test_a_subscriber_that_raises_stops_the_node_and_is_reported(factory: 
         await node.propose(b"b")
 
 
-@pytest.mark.parametrize("kind", ["append", "sync"])
+@pytest.mark.parametrize("kind", ["write_at", "sync"])
 async def test_a_failing_disk_stops_the_node_once(sim_factory: NodeFactory, kind: str) -> None:
     """RF2: pending proposals end as unknown, nothing is retried."""
     machine = ListMachine()

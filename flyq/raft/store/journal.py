@@ -5,6 +5,10 @@ rewrite replaces the file (RF3c, RF5). After a failed write the contents are unk
 (RF2). A full disk is recoverable: the partial group is durably truncated before the error is raised.
 
 A record is an entry as stored in the file. Each group starts with the index of the last entry that was already durable.
+
+While entries are appended, zeros follow the last group, and later groups overwrite them. A flush that lengthens a file
+also commits the file system's own journal, which takes a second flush of the device. Recovery does not use the file's
+length, so the zeros do not change its result (RF3).
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from typing import TypeAlias
 from flyq.host.fair_turns import yield_gil
 from flyq.host.filesystem import DISK_FULL_ERRNOS, FileSystem, NothingReplaced, write_durably
 from flyq.model.errors import CorruptState, StorageFull
-from flyq.model.limits import MAX_JOURNAL_BYTES, MIB, RAFT_DISK_MARGIN
+from flyq.model.limits import KIB, MAX_JOURNAL_BYTES, MIB, RAFT_DISK_MARGIN
 from flyq.model.units import format_size
 from flyq.raft.journal_format import (
     RECORD_HEAD_SIZE,
@@ -36,6 +40,9 @@ from flyq.raft.journal_format import (
 RandomBytes: TypeAlias = Callable[[int], bytes]
 PART_BYTES = MIB // 4
 """A journal is rewritten in parts, because it grows during a long snapshot and a large copy stalls the event loop."""
+PADDING_BYTES = 64 * KIB
+"""The zeros behind a group that lengthens the file. They have room for hundreds of small commands, and take only a
+small part of `RAFT_DISK_MARGIN`."""
 
 HeaderCheck: TypeAlias = Callable[[JournalHeader, int], None]
 
@@ -75,7 +82,9 @@ class Journal:
         self._path = path
         self._header = header
         self._file = fs.open_append(path)
+        self._overwriter = fs.open_overwrite(path)
         self._size = self._file.size()
+        self._padded_size = self._size
         self._positions = array("Q", positions)
         self._end_term = end_term
         self._sealed = True
@@ -138,7 +147,7 @@ class Journal:
 
     @property
     def size(self) -> int:
-        """The file size in bytes."""
+        """The file size in bytes, without the zeros at its end."""
         return self._size
 
     @property
@@ -160,14 +169,14 @@ class Journal:
         return self._read(index, index + 1)[0].term
 
     def append_group(self, entries: Sequence[Entry]) -> None:
-        """Append `entries`, which must continue from `end_index` without gaps, with one write and one fdatasync.
+        """Append `entries`, which must continue from `end_index` without gaps, with one fdatasync.
 
         After `StorageFull` nothing has changed. After `OSError` the journal is unusable.
         """
         group = encode_group(self._header.salt, self._size, self.end_index, entries)
         check_free_space(self._fs, self._path, len(group))
         position = self._size + len(group) - sum(_record_size(entry) for entry in entries)
-        self._write(group)
+        self._write(group, pad=True)
         for entry in entries:
             self._positions.append(position)
             position += _record_size(entry)
@@ -192,15 +201,18 @@ class Journal:
     def seal(self) -> None:
         """Append an empty group, so that corruption of any record can be distinguished from a torn write.
 
-        This does nothing on a full disk or after a failed write. A failed write may have left complete records in the
-        file, so the empty group could be encoded with the wrong byte position and durable index.
+        The zeros at the end are removed. This does nothing on a full disk or after a failed write. A failed write may
+        have left complete records in the file, so the empty group could be encoded with the wrong byte position and
+        durable index.
         """
         if self._sealed or self._failed:
             return
         group = encode_group(self._header.salt, self._size, self.end_index)
         with contextlib.suppress(StorageFull):
             check_free_space(self._fs, self._path, len(group))
-            self._write(group)
+            self._write(group, pad=False)
+            if self._padded_size > self._size:
+                self._truncate(self._size)
             self._sealed = True
 
     def rewritten(self, index: int, term: int, salt: bytes) -> Journal:
@@ -219,6 +231,7 @@ class Journal:
     def close(self) -> None:
         """Close the file; idempotent."""
         self._file.close()
+        self._overwriter.close()
 
     def _read_from(self, start: int) -> Iterator[Entry]:
         """Yield the records from `start` on, reading about `PART_BYTES` at a time."""
@@ -243,29 +256,43 @@ class Journal:
             raise CorruptState(f"{self._path} was damaged while the broker was running; {RESTORE_ADVICE}")
         return entries
 
-    def _write(self, data: bytes) -> None:
+    def _write(self, data: bytes, *, pad: bool) -> None:
         with self._writing():
-            if not self._try_append(data):
+            if not self._try_write(data):
                 self._file.truncate(self._size)
+                self._padded_size = self._size
                 self._file.sync()
                 raise _disk_full_error(self._path)
             self._size += len(data)
+            if self._size > self._padded_size:
+                self._padded_size = self._size + (self._append_zeros() if pad else 0)
             self._file.sync()
 
-    def _try_append(self, data: bytes) -> bool:
-        """Append `data`. Return False if the disk is full, in which case part of it may have been written."""
+    def _try_write(self, data: bytes) -> bool:
+        """Write behind the last group. Return False if the disk is full, in which case a part may have been written."""
         try:
-            return self._file.append([data]) == len(data)
+            self._overwriter.write_at(self._size, data)
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 raise
             return False
+        return True
+
+    def _append_zeros(self) -> int:
+        """Return the number of zeros that had room. They only save time, so a full disk is not an error."""
+        try:
+            return self._file.append([bytes(PADDING_BYTES)])
+        except OSError as error:
+            if error.errno not in DISK_FULL_ERRNOS:
+                raise
+            return 0
 
     def _truncate(self, end: int) -> None:
         with self._writing():
-            if end < self._size:
+            if end < self._padded_size:
                 self._file.truncate(end)
                 self._size = end
+                self._padded_size = end
             self._file.sync()
         self._sealed = False
 

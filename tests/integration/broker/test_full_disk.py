@@ -70,8 +70,8 @@ async def test_a_refused_write_is_reported_although_space_is_free(rig, monkeypat
     core, is_quota = rig.broker.core, write in ("append", "journal")
     code = errno.EDQUOT if is_quota else errno.ENOSPC
     with monkeypatch.context() as patch:
-        call = (OsFile, "append") if is_quota else (OsFileSystem, "open_append")
-        patch.setattr(*call, Mock(side_effect=OSError(code, os.strerror(code))))
+        for call in [(OsFile, "append"), (OsFile, "write_at")] if is_quota else [(OsFileSystem, "open_append")]:
+            patch.setattr(*call, Mock(side_effect=OSError(code, os.strerror(code))))
         if write in ("append", "roll"):
             assert (await rig.produce("t", bytes(3000 if write == "roll" else 1))).error == StorageFull.code
         else:

@@ -164,7 +164,7 @@ class FaultyCluster(Cluster):
         self._pick_node().writer_stuck_until = self.now + self.rng.randint(500, 4000) * MS
 
     def do_failing_disk(self) -> None:
-        kind = self.rng.choice(("append", "sync", "truncate", "rename", "sync_dir"))
+        kind = self.rng.choice(("append", "write_at", "sync", "truncate", "rename", "sync_dir"))
         self._pick_node().fs.fail(kind, error=errno.EIO)
 
     def do_wipe(self) -> None:

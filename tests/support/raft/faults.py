@@ -10,9 +10,9 @@ from tests.support.raft.cluster import NodeProcess, Proxy, RaftCluster
 FAST = {"election_min_ms": 500, "election_max_ms": 800, "lease_ms": 450, "fallback_ms": 600, "heartbeat_ms": 30}
 """Twice as fast as what is shipped, so that tests are."""
 JOURNAL = [
-    ("append", "/journal", 1, "before"),
-    ("append", "/journal", 2, "half"),
-    ("append", "/journal", 3, "after"),
+    ("write_at", "/journal", 1, "before"),
+    ("write_at", "/journal", 2, "half"),
+    ("write_at", "/journal", 3, "after"),
     ("sync", "/journal", 2, "after"),
     ("append", "/hints", 2, "half"),
     ("append", "/journal.tmp", 1, "half"),  # written anew at each start

@@ -9,15 +9,15 @@ from typing import NoReturn
 
 import msgspec
 
-from flyq.host.filesystem import Buffer, File
+from flyq.host.filesystem import Buffer, File, OverwritableFile
 from flyq.host.os_filesystem import OsFileSystem
 
 
 class Kill(msgspec.Struct, frozen=True):
     """The point at which to die: the `nth` `operation` on a path that ends with `suffix`.
 
-    `operation` is append, sync, truncate, rename or sync_dir. `when` is "before", "after" or, for an append, "half":
-    after half of the bytes are written.
+    `operation` is append, write_at, sync, truncate, rename or sync_dir. `when` is "before", "after" or, for a write,
+    "half": after half of the bytes are written.
     """
 
     operation: str
@@ -46,6 +46,9 @@ class KillingFileSystem(OsFileSystem):
 
     def open_append(self, path: str, *, exclusive: bool = False) -> File:
         return _KillingFile(self, super().open_append(path, exclusive=exclusive), path)
+
+    def open_overwrite(self, path: str) -> OverwritableFile:
+        return _KillingFile(self, super().open_overwrite(path), path)
 
     def rename(self, source: str, target: str) -> None:
         due = self.due("rename", target)
@@ -83,6 +86,15 @@ class _KillingFile:
         written = self._file.append(buffers)
         self._fs.die_if(due, "after")
         return written
+
+    def write_at(self, position: int, data: Buffer) -> None:
+        due = self._fs.due("write_at", self.path)
+        self._fs.die_if(due, "before")
+        if due and self._fs._kill.when == "half":
+            self._file.write_at(position, data[: len(data) // 2])
+            die()
+        self._file.write_at(position, data)
+        self._fs.die_if(due, "after")
 
     def truncate(self, size: int) -> None:
         due = self._fs.due("truncate", self.path)

@@ -296,7 +296,7 @@ async def test_a_disk_that_fails_under_a_follower_ends_it_alone(group: Group) ->
     await until(lambda: group.machines[victim].applied == [b"x", b"y"])
 
 
-@pytest.mark.parametrize("trouble", ["append", "sync", "power"])
+@pytest.mark.parametrize("trouble", ["write_at", "sync", "power"])
 async def test_entries_confirmed_by_followers_survive_without_the_leaders_disk(group: Group, trouble: str) -> None:
     """RF1: a majority is enough, the leader's own disk need not be part of it. The leader's process cannot query a
     dead machine for free space, and its response in that case is not a confirmation."""

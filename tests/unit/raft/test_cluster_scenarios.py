@@ -196,7 +196,7 @@ def test_a_clean_handover_takes_no_election_timeout() -> None:
 
 def test_a_failing_disk_stops_a_node_before_it_acknowledges() -> None:
     c = cluster()
-    for kind in ("append", "sync"):
+    for kind in ("write_at", "sync"):
         node = followers(c)[0]
         starts = node.starts
         node.fs.fail(kind, error=errno.EIO, path="journal")

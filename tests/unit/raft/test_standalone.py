@@ -122,7 +122,7 @@ async def test_commands_refused_during_a_write_never_take_effect(
     async def propose_many(node: StandaloneNode, task: int) -> None:
         for n in range(60):
             if rng.random() < 0.05:
-                fs.fail("append", 1, errno.ENOSPC, "journal")
+                fs.fail("write_at", 1, errno.ENOSPC, "journal")
             for _ in range(rng.randrange(20)):
                 await asyncio.sleep(0)
             command = b"%d-%d" % (task, n)

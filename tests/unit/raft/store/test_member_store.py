@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from flyq.model.errors import CorruptState, FlyqError, ForeignFolder, InvalidRequest, StorageFailed, StorageFull
-from flyq.raft.journal_format import KIND_COMMAND, Entry
+from flyq.raft.journal_format import KIND_COMMAND, Entry, scan
 from flyq.raft.machine_types import (
     AppendGroup,
     InstallSnapshot,
@@ -266,8 +266,7 @@ def test_a_flip_of_any_byte_is_refused_or_harmless(name: str) -> None:
 def test_a_lost_end_is_noticed_by_the_hint(damage: str) -> None:
     fs = filled(9)
     path = f"{DIRECTORY}/journal"
-    size = fs.file_size(path)
-    at = size - 150
+    at = scan(fs.read_bytes(path), path).end - 150
     if damage == "cut":
         fs.open_append(path).truncate(at)
     else:
@@ -354,7 +353,7 @@ def fault(kind: str) -> Callable[[SimFileSystem], None]:
     return lambda fs: fs.fail(kind, error=errno.EIO, path="raft")
 
 
-@pytest.mark.parametrize("kind", ["append", "sync"])
+@pytest.mark.parametrize("kind", ["write_at", "sync"])
 def test_a_failed_write_is_fatal_and_not_retried(kind: str) -> None:
     """RF2."""
     fs = filled(2)
@@ -384,7 +383,7 @@ def test_a_full_disk_is_refused_beforehand_and_nothing_is_touched() -> None:
     assert opened(fs)[1].entries == entries(1, 6)
 
 
-@pytest.mark.parametrize("kind", ["create", "append", "sync", "rename"])
+@pytest.mark.parametrize("kind", ["create", "append", "write_at", "sync", "rename"])
 def test_a_disk_that_fills_within_a_step_lets_the_step_be_done_again(kind: str) -> None:
     """Found in review: the look at the disk beforehand had seen room that producers took, and the node ended. Only a
     failed fsync of the journal itself is still its end."""
@@ -415,8 +414,8 @@ def test_a_disk_that_fills_within_a_step_lets_the_step_be_done_again(kind: str) 
             after = image(opened(fs)[1])
             assert all(state in (states[0], after) for state in states), (step, nth)
             assert after == image(opened(filled(done + 1))[1]), (step, nth)
-    assert refused >= {StoreTerm, SaveSnapshot, InstallSnapshot}
-    assert (AppendGroup in refused) == (kind == "append")
+    assert refused >= {StoreTerm, SaveSnapshot, InstallSnapshot} or kind == "write_at"
+    assert (AppendGroup in refused) == (kind == "write_at")
 
 
 def test_a_failed_journal_trim_after_a_snapshot_is_not_fatal() -> None:

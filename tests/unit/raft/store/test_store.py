@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import random
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from flyq.host.filesystem import DiskUsage
 from flyq.model.errors import CorruptState, FlyqError, ForeignFolder, ReadOnlyFolder, StorageFailed, StorageFull
 from flyq.model.limits import GIB
-from flyq.raft.journal_format import GROUP_SIZE, KIND_COMMAND, Entry
+from flyq.raft.journal_format import GROUP_SIZE, KIND_COMMAND, Entry, scan
 from flyq.raft.machine_types import AppendGroup, LoadedState
 from flyq.raft.store.store import StandaloneStore
 from tests.support.storage.sim_filesystem import SimFileSystem, SimulatedCrash
@@ -104,11 +105,72 @@ def test_missing_hints_are_not_corruption() -> None:
     assert state(opened(fs)[1]) == commands(6)
 
 
+def test_most_appends_do_not_lengthen_the_journal_and_a_clean_stop_leaves_no_zeros() -> None:
+    fs, path = SimFileSystem(), f"{DIRECTORY}/journal"
+    store, _ = opened(fs)
+    sizes = set()
+    for index in range(1, 50):
+        store.execute(append(index, index))
+        sizes.add(fs.file_size(path))
+    assert len(sizes) == 1
+    store.close()
+    assert fs.file_size(path) == scan(fs.read_bytes(path), path).end
+
+
+def test_an_append_needs_no_room_for_the_zeros(monkeypatch: pytest.MonkeyPatch) -> None:
+    fs = SimFileSystem()
+    store, _ = opened(fs)
+    monkeypatch.setattr(fs, "disk_usage", lambda path: DiskUsage(GIB, GIB))  # as under a quota
+    fs.fail("append", 1, errno.EDQUOT, "journal")
+    store.execute(append(1, 1))
+    fs.limit_space(1000)
+    store.execute(append(2, 2))
+    store.execute(append(3, 3))
+    fs.limit_space(GIB)
+    fs.kill()
+    assert state(opened(fs)[1]) == commands(3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_hints", [True, False])
+def test_the_zeros_hide_no_damage(has_hints: bool) -> None:
+    """Each zeroed or missing range has the same result as in a file without zeros, which 0.10.0 writes."""
+    fs, path = SimFileSystem(), f"{DIRECTORY}/journal"
+    store, _ = opened(fs)
+    for index in range(1, 5):
+        store.execute(append(index, index))
+    end = store.journal.size
+    fs.kill()
+    if not has_hints:
+        fs.unlink(f"{DIRECTORY}/hints")
+    data = fs.read_bytes(path)
+    used, zeros = data[:end], data[end:]
+    assert zeros and not any(zeros)
+
+    def result(contents: bytes) -> list[bytes] | None:
+        twin = fs.fork(0)
+        file = twin.open_append(path)
+        file.truncate(0)
+        file.append([contents])
+        try:
+            return state(opened(twin)[1])
+        except CorruptState:
+            return None
+
+    for start, stop in itertools.combinations([*range(0, end, 11), end], 2):
+        for replacement in (bytes(stop - start), b""):
+            damaged = used[:start] + replacement + used[stop:]
+            found = result(damaged + zeros)
+            assert found == result(damaged), (start, stop)
+            if has_hints:
+                assert found in (None, commands(4)), (start, stop)
+
+
 def test_a_journal_truncated_at_a_group_is_noticed_by_the_hint() -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
     store.execute(append(1, 2))
-    size = fs.file_size(f"{DIRECTORY}/journal")
+    size = store.journal.size
     store.execute(append(3, 3))
     fs.open_append(f"{DIRECTORY}/journal").truncate(size)
     fs.kill()
@@ -189,7 +251,7 @@ def test_a_flip_of_any_byte_is_refused_or_harmless(clean: bool) -> None:
     filled(fs, snapshot=2, clean=clean)
     for name in ("journal", "snapshot", "marker", "hints"):
         path = f"{DIRECTORY}/{name}"
-        for at in range(fs.file_size(path)):
+        for at in range(scan(fs.read_bytes(path), path).end if name == "journal" else fs.file_size(path)):
             twin = fs.fork(at)
             twin.flip_bit(path, at)
             try:
@@ -208,7 +270,7 @@ def test_a_flip_in_the_last_group_without_a_hint_truncates_only_that_group() -> 
     fs.unlink(f"{DIRECTORY}/hints")
     path = f"{DIRECTORY}/journal"
     lengths = set()
-    for at in range(fs.file_size(path)):
+    for at in range(scan(fs.read_bytes(path), path).end):
         twin = fs.fork(at)
         twin.flip_bit(path, at)
         try:
@@ -224,7 +286,7 @@ def test_a_flip_in_the_last_group_without_a_hint_truncates_only_that_group() -> 
 # -- errors -----------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", ["append", "sync"])
+@pytest.mark.parametrize("kind", ["write_at", "sync"])
 def test_a_failed_write_is_a_failure(kind: str) -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
@@ -273,7 +335,8 @@ def test_a_disk_that_fills_within_a_write_refuses_that_command_only(monkeypatch:
     fs = SimFileSystem()
     store, _ = opened(fs)
     store.execute(append(1, 2))
-    size = fs.file_size(f"{DIRECTORY}/journal")
+    store.journal.seal()  # removes the zeros, in which the next group would have room
+    size = store.journal.size
     monkeypatch.setattr(fs, "disk_usage", lambda path: DiskUsage(GIB, GIB))  # what the look beforehand saw
     for room in (0, 1, 30):
         fs.limit_space(room)
@@ -400,7 +463,9 @@ def _restart_and_finish(scenario: Scenario, fate: str) -> None:
     scenario.check(opened(scenario.fs)[1])
 
 
-@pytest.mark.parametrize("kind", ["append", "truncate", "sync", "create", "rename", "unlink", "sync_dir", "read"])
+@pytest.mark.parametrize(
+    "kind", ["append", "write_at", "truncate", "sync", "create", "rename", "unlink", "sync_dir", "read"]
+)
 def test_an_error_of_every_operation_loses_nothing_that_was_confirmed(kind: str) -> None:
     """RF2: an error ends the process; the next one, on the same page cache, then a power cut, has it all."""
     for n in range(1, 200):
