@@ -208,7 +208,7 @@ def remount(disk: LoopDisk) -> None:
     """Lose the unflushed data of a disk that no process uses."""
     disk.cut_power()
     disk.unmount()
-    assert not os.path.ismount(disk.directory), f"{disk.directory} is still in use"
+    assert not disk.is_mounted, f"{disk.directory} is still in use"
     disk.mount()
 
 

@@ -1,6 +1,7 @@
 """The disks that tests mount do not outlive them."""
 
 import os
+from pathlib import Path
 
 import pytest
 
@@ -30,7 +31,9 @@ def test_a_power_cut_keeps_only_flushed_data(tmp_path, file_system):
             os.fsync(file.fileno())
             file.write(b" and lost")
         disk.cut_power()
+        assert disk.is_mounted
         disk.unmount()
+        assert str(disk.directory) not in Path("/proc/self/mounts").read_text()
         disk.mount()
         assert path.read_bytes().rstrip(b"\0") == b"flushed"
     finally:

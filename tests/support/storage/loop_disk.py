@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import shutil
@@ -62,6 +63,18 @@ class LoopDisk:
         except subprocess.CalledProcessError as error:
             pytest.skip(f"this machine cannot mount a loop device: {error.stderr.strip()}")
 
+    @property
+    def is_mounted(self) -> bool:
+        return self._is_inaccessible() or os.path.ismount(self.directory)
+
+    def _is_inaccessible(self) -> bool:
+        """Return whether even the root directory fails, as on XFS after a shutdown."""
+        try:
+            self.directory.lstat()
+        except OSError as error:
+            return error.errno == errno.EIO
+        return False
+
     def remount(self, options: str) -> None:
         """Change the mount options while the disk is in use."""
         subprocess.run(["mount", "-o", f"remount,{options}", str(self.directory)], check=True)
@@ -69,7 +82,7 @@ class LoopDisk:
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
         """Block every change to the file system, as `fsfreeze` does."""
-        if not os.path.ismount(self.directory):  # The call would freeze the parent file system.
+        if not self.is_mounted:  # The call would freeze the parent file system.
             raise OSError(f"{self.directory} is not mounted")
         fd = os.open(self.directory, os.O_RDONLY)
         try:
@@ -83,7 +96,7 @@ class LoopDisk:
 
     def unmount(self) -> None:
         """Unmount the disk if it is mounted."""
-        if os.path.ismount(self.directory):
+        if self.is_mounted:
             self._shut_down(_FLUSH)  # Stop writes from processes that still hold the mount.
             if subprocess.run(["umount", str(self.directory)], capture_output=True, check=False).returncode:
                 # It is still in use. A mount that remained would fail the next run of pytest, which removes it.
@@ -94,7 +107,9 @@ class LoopDisk:
         self._shut_down(_NO_LOG_FLUSH)
 
     def _shut_down(self, flags: int) -> None:
-        if not os.path.ismount(self.directory):  # The call would shut down the parent file system.
+        if self._is_inaccessible():
+            return
+        if not self.is_mounted:  # The call would shut down the parent file system.
             raise OSError(f"{self.directory} is not mounted")
         fd = os.open(self.directory, os.O_RDONLY)
         try:
