@@ -40,6 +40,8 @@ class PacedTls(asyncio.Transport):
         self.is_full = False
         """Whether the transport has requested a pause in writing."""
         self._closing = self._closed = False
+        # The event loops do not promise to provide this after the connection is lost.
+        self._ssl_object: ssl.SSLObject = transport.get_extra_info("ssl_object")
         self._unread = b""
         transport.set_write_buffer_limits(high=CHUNK_BYTES)
 
@@ -102,10 +104,9 @@ class PacedTls(asyncio.Transport):
 
     def unread_input(self) -> bytes:
         """Return the data that the event loop has received but not delivered. Call this only after the stream ends."""
-        ssl_object = self._transport.get_extra_info("ssl_object")
         pieces = [self._unread]
         with suppress(ssl.SSLError):  # no further record is complete and valid
-            while piece := ssl_object.read(CHUNK_BYTES):
+            while piece := self._ssl_object.read(CHUNK_BYTES):
                 pieces.append(piece)
         self._unread = b"".join(pieces)
         return self._unread
