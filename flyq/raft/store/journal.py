@@ -1,6 +1,6 @@
 """The durable Raft journal. One thread owns it, and every call blocks.
 
-Invariant: all entries up to `end_index` are on disk. A group of entries is written with one append and one fdatasync. A
+Invariant: all entries up to `end_index` are on disk. A group of entries is stored with one write and one fdatasync. A
 rewrite replaces the file (RF3c, RF5). After a failed write the contents are unknown, so all further writes are refused
 (RF2). A full disk is recoverable: the partial group is durably truncated before the error is raised.
 

@@ -14,6 +14,7 @@ from flyq.model.limits import GIB
 from flyq.raft.journal_format import GROUP_SIZE, KIND_COMMAND, Entry, scan
 from flyq.raft.machine_types import AppendGroup, LoadedState
 from flyq.raft.store.store import StandaloneStore
+from tests.support.storage.sim_disk import SECTOR
 from tests.support.storage.sim_filesystem import SimFileSystem, SimulatedCrash
 
 DIRECTORY = "/data/raft"
@@ -164,6 +165,26 @@ def test_the_zeros_hide_no_damage(has_hints: bool) -> None:
             assert found == result(damaged), (start, stop)
             if has_hints:
                 assert found in (None, commands(4)), (start, stop)
+
+
+def test_any_sectors_of_an_unflushed_overwrite_are_a_torn_write() -> None:
+    """A power failure can keep a later sector without an earlier one."""
+    fs, path = SimFileSystem(), f"{DIRECTORY}/journal"
+    store, _ = opened(fs)
+    store.execute(append(1, 2))
+    flushed, start = fs.fork(0), store.journal.size
+    flushed.kill()
+    store.execute(append(3, 45))
+    data = fs.read_bytes(path)
+    sectors = range(start - start % SECTOR, store.journal.size, SECTOR)
+    assert len(sectors) >= 4 and len(data) == flushed.file_size(path)
+    for kept in itertools.product((False, True), repeat=len(sectors)):
+        twin = flushed.fork(0)
+        for sector in itertools.compress(sectors, kept):
+            twin.overwrite(path, sector, data[sector : sector + SECTOR])
+        found = state(opened(twin)[1])
+        assert found == commands(max(len(found), 2)), kept
+        assert (len(found) == 45) == all(kept)
 
 
 def test_a_journal_truncated_at_a_group_is_noticed_by_the_hint() -> None:
