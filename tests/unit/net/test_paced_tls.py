@@ -20,6 +20,9 @@ class Loops:
         self.ended = ""
         self.paced: PacedTls | None = None
 
+    def get_extra_info(self, name: str) -> None:
+        return None
+
     def set_write_buffer_limits(self, high: int) -> None:
         assert high == CHUNK_BYTES
 
