@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import Any, get_args
 
+import msgspec
+
+from flyq.broker import retention_defaults
 from flyq.broker.cluster import cluster_consensus, membership, metadata_check
 from flyq.model.cbor import decode, encode
+from flyq.model.errors import FlyqError
 from flyq.net.peer import frame as transport_frame
 from flyq.net.peer import transport
 from flyq.raft import journal_format, messages, voter_set
@@ -121,4 +125,11 @@ TARGETS = (
         tree=CBOR,
     ),
     Target("proposed", cluster_consensus._decode_proposed, [encode(_PROPOSED)], tree=CBOR),
+    Target(
+        "peer-retention",
+        retention_defaults._parse_response,
+        [encode([True, {"retention.ms": "-1", "offsets.retention.ms": "5"}])],
+        allowed=(FlyqError, msgspec.ValidationError),
+        tree=CBOR,
+    ),
 )
