@@ -41,6 +41,7 @@ def store(
     state: sqlite3.Connection,
 ) -> None:
     orders = [record.value for record in records if record.value is not None]
+    # A locked database raises `OperationalError`, which the command's `--outage-on` names, so the batch waits.
     with state:  # commits, or rolls back if an order is refused
         # A batch is delivered again after a crash, so an order may already be stored.
         state.executemany(

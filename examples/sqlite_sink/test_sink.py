@@ -13,6 +13,7 @@ import flyq
 COMMAND = """
 worker sink:store --lifespan sink:lifespan --topic orders --group sink --concurrency 1
 --batch-size 500 --batch-wait 100ms --attempts 2 --backoff 100ms --dead-letter-topic orders.dlq
+--outage-on sqlite3:OperationalError --max-outage 1h
 --value-codec sink:Order --output-key-codec text --output-value-codec sink:Receipt
 """
 

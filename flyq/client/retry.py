@@ -45,8 +45,10 @@ class Retry(msgspec.Struct, frozen=True):
         backoff: The initial and maximum delay, as `"1s..1m"` or a pair of `timedelta`, or one fixed delay. The delay
             doubles after each attempt and has 20% jitter.
         on: The exception types to retry. Any other exception fails the record immediately.
-        max_outage: For how long a record's last attempt is repeated while its deserializer meets an outage, as `"10m"`
-            or a `timedelta`. The record then fails, even if it is valid. None is no limit, and `"0s"` repeats nothing.
+        max_outage: For how long a record waits in an outage, which `outage_on` or its deserializer reports, as `"10m"`
+            or a `timedelta`. The record then fails, even if it is valid. None is no limit, and `"0s"` is no wait.
+        outage_on: The exception types which mean that a service, such as the handler's database, is unavailable. A
+            call that raises one, or an exception `from` one, uses no attempt. It is repeated after the backoff.
 
     Raises:
         UsageError: An argument is invalid.
@@ -56,20 +58,26 @@ class Retry(msgspec.Struct, frozen=True):
     backoff: str | timedelta | tuple[timedelta, timedelta] = "1s..1m"
     on: tuple[type[Exception], ...] = (Exception,)
     max_outage: str | timedelta | None = None
+    outage_on: tuple[type[Exception], ...] = ()
 
     def __post_init__(self) -> None:
         if type(self.attempts) is not int or self.attempts < 1:
             raise UsageError(f"attempts must be a positive integer, not {self.attempts!r}")
-        on: object = self.on
-        if isinstance(on, list | set | frozenset | None):
-            msgspec.structs.force_setattr(self, "on", (Exception,) if on is None else tuple(on))
-        try:
-            isinstance(None, self.on)  # raises TypeError unless `on` consists of classes
-        except TypeError:
-            raise wrong_type("on", "a tuple of exception classes", self.on) from None
+        self._check_classes("on", default=(Exception,))
+        self._check_classes("outage_on", default=())
         self.bounds()  # validates `backoff`
         if self._outage_seconds < 0:
             raise UsageError(f"max_outage must not be negative, not {self.max_outage!r}")
+
+    def _check_classes(self, field: str, default: tuple[type[Exception], ...]) -> None:
+        classes = getattr(self, field)
+        if isinstance(classes, list | set | frozenset | None):
+            classes = default if classes is None else tuple(classes)
+            msgspec.structs.force_setattr(self, field, classes)
+        try:
+            isinstance(None, classes)  # raises TypeError unless they are classes
+        except TypeError:
+            raise wrong_type(field, "a tuple of exception classes", classes) from None
 
     @property
     def _outage_seconds(self) -> float:

@@ -60,12 +60,14 @@ def load_application(options: WorkerOptions) -> Application:
         from flyq.worker import django_support
 
         handler = django_support.wrap_async(handler) if is_coroutine else django_support.wrap_plain(handler)
+    retry_on = tuple(_exception_class("--retry-on", reference) for reference in options.retry_on)
+    outage_on = tuple(_exception_class("--outage-on", reference) for reference in options.outage_on)
     application = Application(
         handler,
         is_coroutine,
         takes_producer,
         options.concurrency or (_TASKS if is_coroutine and not uses_django else _THREADS),
-        options.retry(tuple(map(_exception_class, options.retry_on)) or (Exception,)),
+        options.retry(retry_on or (Exception,), outage_on),
         load_codec("--key-codec", options.key_codec),
         load_codec("--value-codec", options.value_codec),
         () if options.schedules is None else _schedules(options.schedules),
@@ -135,10 +137,10 @@ def _check_handler(options: WorkerOptions, handler: Any) -> tuple[bool, bool]:
     return takes_producer, takes_state
 
 
-def _exception_class(reference: str) -> type[Exception]:
-    found = import_object("--retry-on", f"builtins:{reference}" if reference.isidentifier() else reference)
+def _exception_class(option: str, reference: str) -> type[Exception]:
+    found = import_object(option, f"builtins:{reference}" if reference.isidentifier() else reference)
     if not (isinstance(found, type) and issubclass(found, Exception)):
-        raise UsageError(f"--retry-on {reference} is not an exception class")
+        raise UsageError(f"{option} {reference} is not an exception class")
     return found
 
 

@@ -62,10 +62,12 @@ class WorkerOptions(NamedTuple):
     lifespan: str | None = None
     rate: Rate | None = None
     batching: Batching | None = None
+    outage_on: tuple[str, ...] = ()
 
-    def retry(self, on: tuple[type[Exception], ...]) -> Retry:
+    def retry(self, on: tuple[type[Exception], ...], outage_on: tuple[type[Exception], ...]) -> Retry:
+        """Return the policy, given the classes that `retry_on` and `outage_on` name."""
         max_outage = None if self.max_outage_ms is None else f"{self.max_outage_ms}ms"
-        return Retry(self.attempts, self.backoff, on, max_outage)
+        return Retry(self.attempts, self.backoff, on, max_outage, outage_on)
 
     @property
     def exit_seconds(self) -> float:

@@ -223,7 +223,7 @@ class WorkerProcess:
         self._pool = ChildPool(settings, self._fail)
         try:
             ready = await self._pool.start()
-            retry = options.retry(ready.retry_on)
+            retry = options.retry(ready.retry_on, ready.outage_on)
             application = Application(None, True, ready.takes_producer, size, retry, None, None, ready.extra)
             await self._connect_and_run(application)
         finally:

@@ -6,6 +6,7 @@ out of order, so `CommitTracker` keeps commits from passing an unfinished record
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Iterable, Mapping
 
@@ -13,6 +14,10 @@ from flyq.client.consumer.fetch_state import PartitionState
 from flyq.client.group.member import PartitionKey
 from flyq.client.records import ConsumerRecord, OffsetAndMetadata
 from flyq.model.ids import TopicPartition
+
+_UNBATCHED_PREFIX = "flyq-unbatched-until="
+"""Begins the metadata of a commit that has not passed `unbatched_until`, so that the partition's next owner gets it."""
+_UNBATCHED_METADATA = re.compile(_UNBATCHED_PREFIX + "([0-9]{1,19})")
 
 
 class CommitTracker:
@@ -90,7 +95,7 @@ class AssignedPartition:
         state: The fetch state, or None until the committed offset has been fetched.
         running_count: The number of records that the handlers of `consumer.run` are processing.
         highest_started: The highest offset for which a handler has started.
-        unbatched_until: A batch handler gets the records up to this offset one at a time.
+        unbatched_until: A batch handler gets the records up to this offset one at a time. Commits store it.
         ready: Whether records may be delivered.
         is_seek_provisional: Whether `done` comes from a seek that may be committed only once the partition is ready.
         reset_offset: The target of an offset reset. `done` is set to it once the earlier records are processed.
@@ -182,6 +187,17 @@ class AssignedPartition:
         self.committed = self.done = committed
         self.index = index
         self.rewind_offset = -1 if committed is None else committed.offset
+        if committed is not None and (match := _UNBATCHED_METADATA.fullmatch(committed.metadata)):
+            self.unbatched_until = int(match[1])
+
+    def unbatch(self, last_offset: int) -> None:
+        """Have the records up to this offset handled one at a time if they are read again, even by another process."""
+        self.unbatched_until = max(self.unbatched_until, last_offset)
+        if (done := self.done) is not None:
+            self.done = OffsetAndMetadata(done.offset, self._metadata_at(done.offset), done.leader_epoch)
+
+    def _metadata_at(self, offset: int) -> str:
+        return f"{_UNBATCHED_PREFIX}{self.unbatched_until}" if offset <= self.unbatched_until else ""
 
     def mark_committed(self, offset: OffsetAndMetadata, index: int) -> None:
         """Record that `offset` was committed at this Raft index."""
@@ -274,7 +290,8 @@ class AssignedPartition:
     def sync_with_tracker(self) -> None:
         """Advance `done` to the progress of the handlers of `consumer.run`."""
         if self.tracker is not None and self.tracker.committable is not None:
-            self.done = OffsetAndMetadata(self.tracker.committable, "", self.tracker.leader_epoch)
+            offset = self.tracker.committable
+            self.done = OffsetAndMetadata(offset, self._metadata_at(offset), self.tracker.leader_epoch)
 
     @property
     def is_drained(self) -> bool:

@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from copy import copy
 from itertools import chain
 from operator import attrgetter, itemgetter
 
+from flyq.client.events import log
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.item import SPLIT, Item, State
 from flyq.client.group.runner import Runner, RunnerInputs
 from flyq.client.handler_batches import HandlerBatch, batch_of, records_of, split
+from flyq.client.handlers.call import Call, name_of
 from flyq.client.handlers.failure import Failure
 from flyq.client.records import ConsumerRecord
 from flyq.model.dead_letters import REPLAY_HEADER
@@ -114,12 +117,35 @@ class BatchRunner(Runner):
 
     # -- splitting -------------------------------------------------------------------------------------------
 
+    def _continue_without(self, call: Call, failure: Failure) -> None:
+        if type(batch := call.record) is HandlerBatch and not call.item.is_stale:
+            # The process may end before the batch is split, and the next one would be just as slow.
+            call.item.owned.unbatch(batch.records[-1].offset)
+            size_option = "--batch-size" if self._is_supervised else "batch_size"
+            advice = f"if it is only slow, lower {size_option} or raise {self._settings.time_limit.setting}"
+            log.warning("the list of %s has not returned in time; %s", name_of(batch), advice)
+        super()._continue_without(call, failure)
+
+    def _waits_for_hung_calls(self) -> bool:
+        """A batch may be slow only because of its size, so it is worth more time than a single record."""
+        are_batches = {type(call.record) for call in self.attempts.hung} == {HandlerBatch}
+        return are_batches or super()._waits_for_hung_calls()
+
+    def _retry_delay(self, record: ConsumerRecord, attempt: int, failure: Failure) -> float | None:
+        if type(record) is HandlerBatch and failure.is_refusal and failure.delay is None:
+            failure = failure._replace(is_retriable=False)  # another attempt would only repeat the valid output
+        return super()._retry_delay(record, attempt, failure)
+
     async def _after_last_attempt(self, item: Item, failure: Failure) -> State:
         if type(batch := item.record) is not HandlerBatch:
             return await super()._after_last_attempt(item, failure)
         if failure.undecodable_index is None:
-            self._report_retry(batch, item.attempts, failure, "; its records are now handled one at a time")
-        parts = [Item(item.owned, item.tracker, part) for part in split(batch, failure.undecodable_index)]
+            self._report_retry(batch, item.attempt_number, failure, "; its records are now handled one at a time")
+        # If the batch has used up `max_outage`, its records must not each wait for as long again.
+        parts = [
+            Item(item.owned, item.tracker, part, outage=copy(item.outage))
+            for part in split(batch, failure.undecodable_index)
+        ]
         self._scheduler.add_next(self._order_key(batch), parts)
         if not item.is_stale:
             item.owned.highest_started = batch.offset - 1  # a stop or a revocation need not wait for the parts

@@ -8,6 +8,7 @@ from enum import IntEnum, auto
 import msgspec
 
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.handlers.outages import Outage
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import FlyqError
 
@@ -42,11 +43,12 @@ class Item(msgspec.Struct, eq=False):
     """A polled record, or a batch of them.
 
     Attributes:
-        attempts: The number of attempts that have begun.
+        attempts: The number of attempts that have begun, including the `uncounted` ones.
         running_since: When it last entered `RUNNING`, on the session's clock.
         letter_error: Why its dead letter could not be written.
         successor: The task that took the record over for a retry, or from one that waits for a hung handler.
-        outage_deadline: Until when its last attempt is repeated because of its decoder's outage, on `boot_time`.
+        outage: The outage that has failed its latest attempt.
+        uncounted: The number of attempts that do not count, because `Retry.outage_on` names their errors.
     """
 
     owned: AssignedPartition
@@ -57,7 +59,17 @@ class Item(msgspec.Struct, eq=False):
     running_since: float = 0.0
     letter_error: FlyqError | None = None
     successor: asyncio.Task[None] | None = None
-    outage_deadline: float | None = None
+    outage: Outage | None = None
+    uncounted: int = 0
+
+    @property
+    def attempt_number(self) -> int:
+        """The number of its latest attempt, for the retry policy."""
+        return self.attempts - self.uncounted
+
+    def requeued(self) -> Item:
+        """Return the item that takes this one's place in the scheduler."""
+        return Item(self.owned, self.tracker, self.record, self.attempts, outage=self.outage, uncounted=self.uncounted)
 
     @property
     def is_stale(self) -> bool:

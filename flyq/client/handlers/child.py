@@ -117,8 +117,9 @@ class ChildServer:
     def serve(self, extra: object = None) -> None:
         """Make calls until the parent closes the connection, which raises `EOFError` or `ConnectionError`."""
         channel = self._channel
-        known = tuple(kind for kind in self._retry.on if kind.__module__ in ("builtins", UsageError.__module__))
-        channel.send(Ready(self._output is not None, known, extra))
+        retry_on = _known_to_parent(self._retry.on)
+        outage_on = _known_to_parent(self._retry.outage_on)
+        channel.send(Ready(self._output is not None, retry_on, outage_on, extra))
         while channel.is_intact and not self._is_retired:
             record, work = channel.receive_call()
             failure = self._logged(record, work) if isinstance(work, Failure) else self._process(record, work)
@@ -253,6 +254,10 @@ class _ChildProducer(RemoteProducer):
             if self._output.is_exactly_once:  # the attempt fails even if the handler catches this
                 self._call.lose_output(error)
             raise
+
+
+def _known_to_parent(classes: tuple[type[Exception], ...]) -> tuple[type[Exception], ...]:
+    return tuple(kind for kind in classes if kind.__module__ in ("builtins", UsageError.__module__))
 
 
 def _builtin(value: Any) -> Any:

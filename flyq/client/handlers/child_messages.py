@@ -22,6 +22,8 @@ class Ready(NamedTuple):
     takes_producer: bool
     retry_on: tuple[type[Exception], ...]
     """The classes of `Retry.on` that the parent knows, for timeouts and failed deliveries."""
+    outage_on: tuple[type[Exception], ...]
+    """The same for `Retry.outage_on`."""
     extra: Any = None
     """For the program that owns the pool, which gets that of the first child."""
 

@@ -19,7 +19,7 @@ from flyq.client.producer.attempt import OUTPUT_TOPIC
 from flyq.client.producer.misuse import affects_every_record
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
-from flyq.model.errors import ClientClosed, FlyqError, UndecodableRecord
+from flyq.model.errors import ClientClosed, DeserializeError, FlyqError, UndecodableRecord
 
 T = TypeVar("T")
 
@@ -27,6 +27,8 @@ _MAX_TEXT_LENGTH = 1_000
 _MAX_ENTRY_BYTES = 600
 """The limit for one frame or message of a traceback, so that a long message does not displace the frames."""
 _MAX_TRACEBACK_BYTES = 65_536
+_MAX_CAUSE_DEPTH = 10
+"""Causes can form a cycle."""
 
 
 class WaitLimit(NamedTuple):
@@ -53,7 +55,9 @@ class Failure(NamedTuple):
         is_logged: Whether a child process has passed it to its `FailureLogger`.
         wait_limit: The limit of a `Postpone`.
         log_scope: See `Call.log_scope`.
-        is_outage: Whether the decoder lacked a service, so that the record must not be given up.
+        is_decoder_outage: Whether the decoder lacked a service, so that a last attempt is repeated.
+        is_declared_outage: Whether `Retry.outage_on` names its cause, so that the call uses no attempt.
+        is_refusal: Whether a record that the handler sent is invalid, so that sending it again cannot succeed.
         undecodable_index: The place in a `HandlerBatch` of a record that could not be decoded. The handler did not run.
     """
 
@@ -72,7 +76,9 @@ class Failure(NamedTuple):
     is_logged: bool = False
     wait_limit: WaitLimit | None = None
     log_scope: Callable[[], AbstractContextManager[object]] = nullcontext
-    is_outage: bool = False
+    is_decoder_outage: bool = False
+    is_declared_outage: bool = False
+    is_refusal: bool = False
     undecodable_index: int | None = None
 
     @property
@@ -142,14 +148,19 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
     default_decision = call.number < call.limit, None
     is_retriable, delay = _or_default(lambda: _decide(error, call, retry), default_decision)
     causes = _or_default(lambda: [cause for cause in with_causes(error) if isinstance(cause, FlyqError)], [])
+    is_misuse = _or_default(lambda: affects_every_record(error), False)
+    is_closed = any(isinstance(cause, ClientClosed) for cause in causes)
+    may_pass = not is_misuse and not is_closed  # waiting repairs neither, whatever `outage_on` names
     return describe(error)._replace(
         is_retriable=is_retriable,
         delay=delay,
-        affects_every_record=_or_default(lambda: affects_every_record(error), False),
-        is_closed=any(isinstance(cause, ClientClosed) for cause in causes),
+        affects_every_record=is_misuse,
+        is_closed=is_closed,
         output_errors=_or_default(lambda: tuple(cause for cause in causes if OUTPUT_TOPIC in cause.details), ()),
         log_scope=call.log_scope,
-        is_outage=_or_default(lambda: _is_outage(error, call), False),
+        is_decoder_outage=_or_default(lambda: _is_decoder_outage(error, call), False),
+        is_declared_outage=may_pass and _or_default(lambda: _is_declared_outage(error, retry), False),
+        is_refusal=any(isinstance(cause, DeserializeError) for cause in causes),
     )
 
 
@@ -170,15 +181,25 @@ def _decide(error: BaseException, call: Call, retry: Retry) -> tuple[bool, float
         raised = raised.exceptions[0]
     if isinstance(raised, RetryAfter):
         return call.number < call.limit, float(raised.seconds)
-    is_malformed = is_undecodable and not (_is_outage(error, call) or _is_io_error(raised))
+    is_malformed = is_undecodable and not (_is_decoder_outage(error, call) or _is_io_error(raised))
     if isinstance(raised, Fail) or is_malformed:
         return False, None
     candidates = with_causes(error) if is_undecodable else [error]
     return any(isinstance(each, Exception) and retry.may_follow(call.number, each) for each in candidates), None
 
 
-def _is_outage(error: BaseException, call: Call) -> bool:
+def _is_decoder_outage(error: BaseException, call: Call) -> bool:
     return isinstance(error, UndecodableRecord) and error.record is call.record and error.retry_after is not None
+
+
+def _is_declared_outage(error: BaseException | None, retry: Retry, depth: int = 0) -> bool:
+    """Follows only explicit causes. If `run` is called in an `except` block, every error has that block's context."""
+    if error is None or isinstance(error, Fail) or depth > _MAX_CAUSE_DEPTH:
+        return False
+    if isinstance(error, retry.outage_on):
+        return True
+    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else [error.__cause__]
+    return any(_is_declared_outage(each, retry, depth + 1) for each in inner)
 
 
 def _is_io_error(error: BaseException | None) -> bool:

@@ -41,7 +41,7 @@ _CHECK_SECONDS = 0.5
 _HAND_OVER_SECONDS = 1.0
 """How long a task that a handler has started waits for that handler when it closes its reader."""
 _MIN_HUNG_SECONDS = 60.0
-"""A run that nothing restarts waits for hung handlers for another time limit, and at least this long."""
+"""A run that waits for hung calls does so for another time limit, and at least this long."""
 _BUSY_FRACTION = 0.8
 """The default executor lacks threads once all have been busy for this part of the time limit. It is less than 1,
 because their calls may have started a little later than the attempts that wait for a thread."""
@@ -265,8 +265,12 @@ class HandlerRun(ABC):
         hung_calls_fill_executor = busy_seconds >= limit and not self.attempts.uses_default_executor()
         if not self._is_blocked(hung_calls_fill_executor):
             self._unblocked_at = now
-        elif self._is_supervised or now - self._unblocked_at >= max(limit, _MIN_HUNG_SECONDS):
+        elif not self._waits_for_hung_calls() or now - self._unblocked_at >= max(limit, _MIN_HUNG_SECONDS):
             self._stop_as_blocked()
+
+    def _waits_for_hung_calls(self) -> bool:
+        """Whether hung calls that prevent progress get more time. `flyq worker` can replace its process instead."""
+        return not self._is_supervised
 
     def _on_hung(self, call: Call, failure: Failure) -> None:
         assert call.task is not None
@@ -322,10 +326,16 @@ class HandlerRun(ABC):
         return self._settings.retry.pause(attempt, self._cluster.random) if failure.delay is None else failure.delay
 
     def _report_outage(self, record: ConsumerRecord, attempt: int, failure: Failure, seconds_left: float) -> None:
-        """Report a last attempt that is repeated because of its decoder's outage."""
-        limit = "until the record can be decoded" if seconds_left == inf else f"for up to {seconds_left:.1f} s more"
+        """Report an attempt that is repeated because of an outage."""
+        if failure.is_declared_outage:
+            reason = f"{'--outage-on' if self._is_supervised else 'outage_on'} makes this an outage"
+            end = "until the outage ends"
+        else:
+            reason = "this looks like an outage"
+            end = "until the record can be decoded"
+        limit = end if seconds_left == inf else f"for up to {seconds_left:.1f} s more"
         option = "--max-outage" if self._is_supervised else "Retry(max_outage=...)"
-        note = f"; this looks like an outage, so the attempt is repeated {limit}; {option} limits the wait"
+        note = f"; {reason}, so the attempt is repeated {limit}; {option} limits the wait"
         self._report_retry(record, attempt, failure, note)
 
     def _report_retry(self, record: ConsumerRecord, attempt: int, failure: Failure, note: str = "") -> None:

@@ -33,9 +33,9 @@ class Postponements:
         # A restart begins the count again, so workers that run only briefly would leave the job to retention.
         if wall_ms >= max((limit.due_ms + expires_ms) / 2, limit.due_ms + limit.timeout_ms):
             return False
-        return self.remaining_ms(job, limit.timeout_ms, clock_ms) > 0 or job not in self._deadlines
+        return self._remaining_ms(job, limit.timeout_ms, clock_ms) > 0 or job not in self._deadlines
 
-    def remaining_ms(self, job: Hashable, timeout_ms: float, clock_ms: float) -> float:
+    def _remaining_ms(self, job: Hashable, timeout_ms: float, clock_ms: float) -> float:
         """Return the rest of the job's timeout, and start to count it if necessary."""
         if job not in self._deadlines and timeout_ms < inf and self._make_room(clock_ms):
             self._deadlines[job] = clock_ms + timeout_ms

@@ -13,12 +13,12 @@ from contextvars import Context, copy_context
 from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.decoder_outages import MIN_RETRY_SECONDS
 from flyq.client.group.member import PartitionKey
 from flyq.client.handlers.attempts import Abandoned
 from flyq.client.handlers.call import Call, is_context_unchanged, name_of, position_of
 from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
+from flyq.client.handlers.outages import JobOutages
 from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun, log_failure
 from flyq.client.handlers.settings import RunSettings
@@ -59,7 +59,7 @@ class JobRunner(HandlerRun):
         self._rate_timer: asyncio.TimerHandle | None = None
         self._background_letters = 0
         self._postponements = Postponements()
-        self._outages = Postponements()
+        self._outages = JobOutages()
         self._kept: dict[tuple[PartitionKey, int], tuple[int, Failure]] = {}
         """The last attempts of jobs whose dead letter could not be written. A redelivery only repeats the write."""
 
@@ -168,7 +168,7 @@ class JobRunner(HandlerRun):
             self._jobs.finish(call.item, ACCEPT)
         elif failure.was_skipped:
             await self._on_still_running(call.item, failure)
-        elif not (self._postpone(call.item, failure) or self._wait_for_decoder(call.item, failure)):
+        elif not (self._postpone(call.item, failure) or self._wait_for_outage(call.item, failure)):
             await self._on_failure(call.item, call.number, failure)
         if call.replacement is not None and not self._stopping.is_set():
             await call.replacement.wait()  # other workers can take the next job meanwhile
@@ -223,20 +223,26 @@ class JobRunner(HandlerRun):
         self._jobs.finish(job, RETURN, delay_ms)
         return True
 
-    def _wait_for_decoder(self, job: LockedJob, failure: Failure) -> bool:
-        """Repeat a last attempt that an outage failed, unless only a dead letter can save the job from retention."""
-        if not failure.is_outage or failure.is_retriable:
-            return False
-        retry, key = self._settings.retry, (job.key, job.record.offset)
-        seconds_left = self._outages.remaining_ms(key, retry._outage_seconds * 1000, boot_time() * 1000) / 1000
-        if seconds_left <= 0:
+    def _wait_for_outage(self, job: LockedJob, failure: Failure) -> bool:
+        """Return the job to its queue without using an attempt if an outage has failed it. Return whether it waits."""
+        key = job.key, job.record.offset
+        if not failure.is_declared_outage and (not failure.is_decoder_outage or failure.is_retriable):
             self._outages.forget(key)
             return False
-        seconds = min(failure.delay or retry.pause(job.count, self._cluster.random), seconds_left)
-        delay_ms = min(round(max(seconds, MIN_RETRY_SECONDS) * 1000), MAX_DELAY_MS)
-        if self._settings.dead_letter_topic is not None and not self._shared.retentions.outlasts(job.record, delay_ms):
+        retry = self._settings.retry
+        now = boot_time()
+        outage = self._outages.of(key, retry._outage_seconds, now)
+        outage.failures += 1
+        step = outage.failures if failure.is_declared_outage else job.count
+        delay = outage.schedule(failure.delay or retry.pause(step, self._cluster.random), now)
+        if delay is None:
+            if not failure.is_retriable:  # otherwise its next attempt would begin to wait again
+                self._outages.forget(key)
             return False
-        self._report_outage(job.record, job.count, failure, seconds_left)
+        delay_ms = min(round(delay * 1000), MAX_DELAY_MS)
+        if self._settings.dead_letter_topic is not None and not self._shared.retentions.outlasts(job.record, delay_ms):
+            return False  # only a dead letter can save the job from retention
+        self._report_outage(job.record, job.count, failure, outage.deadline - now)
         self._jobs.finish(job, RETURN, delay_ms)
         return True
 

@@ -83,12 +83,17 @@ class FrozenError(Exception):
     code: int = 1
 
 
+class DatabaseDownError(Exception):
+    pass
+
+
 def recurse():
     recurse()
 
 
 RAISED = {
     "raises": lambda: KeyError("currency"),
+    "endless_database_outage": DatabaseDownError,
     "unprintable": UnprintableError,
     "odd_attributes": lambda: ResponseError(500, {}),
     "frozen": FrozenError,
@@ -134,6 +139,8 @@ def misbehave(kind):
     match kind:
         case "succeeds_last" if not flyq.current_attempt().is_last:
             raise flyq.RetryAfter(0.01)
+        case "database_outage" if Path("calls").read_text().split().count(kind) == 1:
+            raise KeyError("wrapped") from DatabaseDownError()
         case "pool":
             with multiprocessing.get_context("fork").Pool(1) as pool:
                 assert pool.map(abs, [-1]) == [1]
@@ -282,7 +289,7 @@ def prepare(client, source, name, limit_ms):
     else:
         reader = client.consumer(name, max_poll_interval_ms=limit_ms, auto_offset_reset="earliest", **common)
     producer = client.producer(transactional_id=name if source == "exactly_once" else None)
-    retry = flyq.Retry(ATTEMPTS, "10ms", max_outage=f"{OUTAGE_TIMEOUT_MS}ms")
+    retry = flyq.Retry(ATTEMPTS, "10ms", max_outage=f"{OUTAGE_TIMEOUT_MS}ms", outage_on=(DatabaseDownError,))
     options = {"retry": retry, "dead_letter_topic": f"{name}.dlq", "producer": producer}
     return reader, options | ({"exactly_once": producer} if source == "exactly_once" else {})
 

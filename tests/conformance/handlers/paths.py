@@ -91,6 +91,7 @@ class Run:
         yield from (f"--dead-letter-topic={self.name}.dlq", f"--value-codec={MODULE}:decode", "--backoff=10ms")
         yield from (f"--attempts={application.ATTEMPTS}", f"--handler-timeout={limit_ms}ms")
         yield f"--max-outage={application.OUTAGE_TIMEOUT_MS}ms"
+        yield f"--outage-on={MODULE}:DatabaseDownError"
         if path.source == "exactly_once":
             yield f"--transactional-id={self.name}"
         if path.is_isolated:

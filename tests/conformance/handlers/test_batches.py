@@ -205,6 +205,20 @@ async def test_output_that_the_broker_rejects_fails_only_its_record(client, mode
     assert (output if mode == "exactly_once" else sorted(set(output)), await stored(client, "dead")) == (GOOD, [BAD])
 
 
+async def test_a_list_with_refused_output_is_split_at_once(client):
+    async with Copier(client, keyless=BAD) as copier:
+        await copier.finished()
+    assert copier.calls[1:-1] == [[4, 5, 6, 7], [4], [BAD], [BAD], [6], [7]]
+
+
+async def test_a_list_keeps_its_attempts_if_its_handler_asks_for_one_after_a_refusal(client):
+    error = flyq.RetryAfter(0)
+    error.__cause__ = flyq.errors.RejectedByValidator()
+    async with Copier(client, after=raising(error)) as copier:
+        await copier.finished()
+    assert copier.calls.count([4, 5, 6, 7]) == 2
+
+
 @SLOW
 async def test_rejected_output_that_cannot_become_a_dead_letter_ends_the_run(client):
     consumer = reader(client, auto_commit_interval_ms=LONG_MS)
@@ -363,6 +377,7 @@ async def test_a_process_pool(client):
         ({"batch_size": "5"}, "batch_size"),
         ({"batch_wait_ms": 5}, "batch_wait_ms needs batch_size"),
         ({"batch_size": 5, "batch_wait_ms": -1}, "batch_wait_ms must be at least 0"),
+        ({"batch_size": 5, "batch_wait_ms": float("inf")}, "batch_wait_ms must be"),
         ({"batch_size": 5, "batch_wait_ms": None}, "batch_wait_ms must be .*, not None"),
         ({"batch_size": 5, "confirm": "commit"}, "confirm='commit' cannot be used with batch_size"),
     ],

@@ -6,6 +6,8 @@ from tests.conformance.handlers.application import ATTEMPTS
 from tests.conformance.handlers.paths import BATCH_PATHS, PATHS
 
 TIME_LIMITS_IN_CI = [("asyncio", "coroutine"), ("sync", "thread"), ("command", "child")]
+DECLARED_OUTAGES = ("database_outage", "endless_database_outage")
+"""Their first call uses no attempt."""
 
 
 def ordinary_kinds(path):
@@ -16,6 +18,8 @@ def ordinary_kinds(path):
         "decoder_outage": (2, None),
         "long_outage": (3, None),
         "endless_outage": (3, "UndecodableRecord"),
+        "database_outage": (2, None),
+        "endless_database_outage": (3, "DatabaseDownError"),
         "malformed": (1, "UndecodableRecord"),
         "raises": (2, "KeyError: 'currency'"),
         "unprintable": (2, "UnprintableError"),
@@ -44,7 +48,7 @@ def ordinary_kinds(path):
         kinds |= dict.fromkeys(["ends_process", "killed", "dies_beside_fork"], (2, "ProcessDied"))
     if path.api == "django":  # a task has neither a decoder nor a producer
         absent = {"decoder_outage", "malformed", "mistyped_topic", "uses_results", "catches_error", "forgets_await"}
-        absent |= {"long_outage", "endless_outage"}
+        absent |= {"long_outage", "endless_outage", *DECLARED_OUTAGES}
         absent |= {"ends_process", "dies_beside_fork"}  # the pool is the command's, and each death costs an import
         return {kind: outcome for kind, outcome in kinds.items() if kind not in absent and "send" not in kind}
     return kinds
@@ -86,7 +90,8 @@ def check(run, kinds):
     assert sorted((kind, text[: len(errors.get(kind, text))]) for kind, text in run.letters()) == sorted(errors.items())
     assert sorted(outputs) == sorted([*kinds.keys() - errors.keys(), "later"])
     attempts = {kind: [attempt for attempt, _ in run.calls(kind)] for kind in kinds}
-    assert attempts == {kind: [min(n + 1, ATTEMPTS) for n in range(calls)] for kind, (calls, _) in kinds.items()}
+    expected = {kind: [min(n + 1, ATTEMPTS) for n in range(calls)] for kind, (calls, _) in kinds.items()}
+    assert attempts == expected | {kind: [1, *expected[kind][:-1]] for kind in DECLARED_OUTAGES if kind in kinds}
 
 
 @pytest.mark.slow

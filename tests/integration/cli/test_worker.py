@@ -15,6 +15,7 @@ import pytest
 from flyq.host.ports import free_ports
 from tests.support.commands import START_SECONDS, environment, read_line, start, stop
 from tests.support.programs.postgres import Postgres
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.slow
 
@@ -318,6 +319,43 @@ def test_broken_connections_in_djangos_pool_cost_no_attempt(postgres, flyq, work
     assert [read_line(process.stdout) for process in workers] == [b"1\n"] * 2
 
 
+POSTGRES_HANDLER = """
+import psycopg
+
+def save(records):
+    with psycopg.connect(host="127.0.0.1", user="test", dbname="postgres") as connection:
+        for record in records:
+            connection.execute("INSERT INTO numbers VALUES (%s) ON CONFLICT DO NOTHING", [int(record.value)])
+"""
+
+
+@pytest.mark.heavy
+@pytest.mark.privileged
+def test_a_worker_waits_while_postgresql_is_stopped(postgres, flyq, worker, topic, tmp_path):
+    def stored():
+        with postgres.connect("postgres") as connection:
+            return [number for (number,) in connection.execute("SELECT n FROM numbers ORDER BY n")]
+
+    with postgres.connect("postgres") as connection:
+        connection.execute("CREATE TABLE numbers (n integer PRIMARY KEY CHECK (n <> 30))")
+    (tmp_path / "numbers_sink.py").write_text(POSTGRES_HANDLER)
+    flyq("admin", "topics", "create", letters := f"{topic}.dlq")
+    options = f"--batch-size=20 --attempts=2 --backoff=50ms --dead-letter-topic={letters}".split()
+    process = worker("numbers_sink:save", *options, "--outage-on=psycopg:OperationalError", PGPORT=str(postgres.port))
+    flyq("produce", topic, "-k", "key", *map(str, range(10)))
+    block_until(lambda: len(stored()) == 10)
+    postgres.stop()
+    flyq("produce", topic, "-k", "key", *map(str, range(10, 50)))
+    for _ in range(6):  # enough to use up the attempts of a list and of its first records
+        wait_for_log(process, "--outage-on makes this an outage")
+    postgres.start()
+    wait_for_log(process, "dead_letter: ")
+    block_until(lambda: 49 in stored())
+    assert stop(process)[0] == 0
+    assert stored() == [number for number in range(50) if number != 30]
+    assert flyq("consume", letters, "-o", "start", "-e").out.split() == [b"30"]
+
+
 TRACED = """
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
@@ -373,6 +411,7 @@ def test_a_missing_topic_is_an_error(worker):
         ("jobs:show -q t --drop-failed --ordering key", "need --topic"),
         ("jobs:show -t t --value-codec yaml", "takes text, json, cbor"),
         ("jobs:show -t t --retry-on int", "not an exception class"),
+        ("jobs:show -t t --outage-on int", "--outage-on int is not an exception class"),
         ("jobs:show -t t --backoff soon", "backoff must have the form"),
         ("jobs:show -t t --dead-letter-topic t", "would repeat forever"),
         ("jobs:show -t t --transactional-id x", "handle(record, producer)"),

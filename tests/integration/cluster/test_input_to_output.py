@@ -287,3 +287,84 @@ async def test_batches_arrive_through_rebalances_a_kill_a_quota_and_a_bad_record
     assert letters == [site.records.pop(700)]
     is_equal = sorted(output, key=itemgetter(0)) == sorted(site.records, key=itemgetter(0))
     assert is_equal, f"{len(output)} of {len(site.records)} records arrived, or they were changed or reordered"
+
+
+_DATABASE_HANDLERS = """
+import os
+def copy(record, producer):
+    if os.path.exists("down"):
+        with open("failures", "a") as file:
+            file.write(os.environ["WORKER"] + " ")
+        raise ConnectionError("the database is down")
+    if record.value[:6].endswith(b"77"):
+        raise ValueError("a bad record")
+    producer.send("out", record.value, key=record.key)
+def copy_batch(records, producer):
+    for record in records:
+        copy(record, producer)
+"""
+_OUTAGE_WAYS = {
+    "group": "copy -t in",
+    "queue": "copy -q in",
+    "exactly_once_batches": "copy_batch -t in --batch-size 20 --transactional-id {name}",
+    "isolated_group": "copy -t in --isolate --concurrency 1",
+}
+
+
+@pytest.mark.parametrize(
+    "way", [pytest.param(way, marks=[pytest.mark.heavy] * (way in ("group", "isolated_group"))) for way in _OUTAGE_WAYS]
+)
+async def test_records_arrive_through_a_database_outage_with_a_rebalance_and_a_stop(tmp_path, way):
+    async def start(name):
+        command = f"-m flyq worker handlers:{_OUTAGE_WAYS[way].format(name=name)} -g g --dead-letter-topic dead"
+        retries = "--attempts 2 --backoff 10ms..2s --outage-on ConnectionError"
+        env = environment(FLYQ_BOOTSTRAP_SERVERS=",".join(site.addresses), WORKER=name)
+        with (tmp_path / f"{name}.log").open("wb") as log:
+            arguments = f"{command} {retries}".split()
+            workers.append(
+                await asyncio.create_subprocess_exec(sys.executable, *arguments, env=env, cwd=tmp_path, stderr=log)
+            )
+
+    async def fails_repeatedly(name):
+        await until(lambda: (tmp_path / "failures").read_text().split().count(name) >= 5)
+
+    async def progress(count):
+        async def is_reached():
+            with contextlib.suppress(flyq.errors.UnknownGroup):
+                return sum(each.offset for each in (await admin.group_offsets("g")).values()) >= count
+            return False
+
+        await until(is_reached, seconds=120, pause=0.1)
+
+    workers = []
+    (tmp_path / "handlers.py").write_text(_DATABASE_HANDLERS)
+    (tmp_path / "failures").touch()
+    async with Site(tmp_path, ways.group_worker, defaults).started() as site:
+        admin, records = site.client.admin, site.records[:400]
+        await admin.create_topics({topic: {"num_partitions": ways.PARTITIONS} for topic in ("in", "out", "dead")})
+        if way != "queue":
+            await admin.alter_group("g", {"heartbeat.interval.ms": "200ms"})
+        try:
+            assert (await site.client.producer().send_many("in", records[:200])).first_error is None
+            await start("first")
+            await progress(200)
+            (tmp_path / "down").touch()
+            assert (await site.client.producer().send_many("in", records[200:])).first_error is None
+            await fails_repeatedly("first")
+            await start("second")
+            await fails_repeatedly("second")
+            workers[0].terminate()
+            assert await workers[0].wait() == 0
+            (tmp_path / "down").unlink()
+            await progress(len(records))
+        finally:
+            for worker in workers:
+                with contextlib.suppress(ProcessLookupError):
+                    worker.kill()
+                await worker.wait()
+        output, letters = await site.stored(), await site.stored("dead")
+    bad = records[77::100]
+    assert sorted(letters) == sorted(bad)
+    order = None if way == "queue" else itemgetter(0)
+    is_equal = sorted(output, key=order) == sorted((each for each in records if each not in bad), key=order)
+    assert is_equal, f"{len(output)} of {len(records) - len(bad)} records arrived, or they were changed or reordered"

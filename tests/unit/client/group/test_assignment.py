@@ -91,3 +91,31 @@ def test_a_partition_is_lost_with_records_in_progress() -> None:
     assignments.add(again)
     assignments.remove([owned], lost=True)
     assert assignments.by_key == {(7, 0): again}, "a newer adoption stays"
+
+
+def test_commits_carry_the_end_of_a_list_to_unbatch_until_they_pass_it() -> None:
+    assignments, owned = placed(10)
+    owned.tracker = CommitTracker()
+    owned.tracker.added(10, 11, 12)
+    owned.unbatch(11)
+    owned.unbatch(10)
+    for offset, unbatched_until in [(10, 11), (11, 11), (12, -1)]:
+        commit = assignments.offsets_to_commit()[owned]
+        successor = AssignedPartition((7, 0), 2)
+        successor.start_from_committed(commit, 0)
+        assert (commit.offset, successor.unbatched_until) == (offset, unbatched_until)
+        owned.tracker.finished(offset, 0)
+    assert commit.metadata == ""
+
+
+def test_other_metadata_unbatches_nothing() -> None:
+    owned = AssignedPartition((7, 0), 1)
+    for metadata in ("11", "flyq-unbatched-until=", "flyq-unbatched-until=11x"):
+        owned.start_from_committed(OffsetAndMetadata(10, metadata), 0)
+        assert owned.unbatched_until == -1
+
+
+def test_a_partition_without_a_position_commits_nothing_for_a_list() -> None:
+    assignments, owned = placed()
+    owned.unbatch(11)
+    assert assignments.offsets_to_commit() == {}

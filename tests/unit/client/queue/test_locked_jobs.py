@@ -238,6 +238,12 @@ def test_a_rate_limit_leaves_jobs_in_the_queue_until_they_may_start() -> None:
     assert (jobs.demand(0.5), jobs.demand(0.98)) == (0, 1)
 
 
+def test_a_high_rate_limit_fetches_no_more_jobs_than_the_handlers_can_start() -> None:
+    jobs = LockedJobs(3600)
+    jobs.start_reading(2, 5, RateLimit(Rate(1000, 1)))
+    assert jobs.demand(0) == 2
+
+
 def test_a_suspect_is_announced_only_once_the_rate_limit_lets_it_start() -> None:
     jobs = LockedJobs(3600)
     jobs.start_reading(64, 5, RateLimit(Rate(2, 1)))
