@@ -65,6 +65,9 @@ class Retry(msgspec.Struct, frozen=True):
             raise UsageError(f"attempts must be a positive integer, not {self.attempts!r}")
         self._check_classes("on", default=(Exception,))
         self._check_classes("outage_on", default=())
+        for kind in self.outage_on if isinstance(self.outage_on, tuple) else (self.outage_on,):
+            if not (isinstance(kind, type) and issubclass(kind, Exception)):
+                raise UsageError(f"outage_on must be a tuple of subclasses of Exception, but has {kind!r}")
         self.bounds()  # validates `backoff`
         if self._outage_seconds < 0:
             raise UsageError(f"max_outage must not be negative, not {self.max_outage!r}")

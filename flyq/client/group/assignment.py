@@ -16,7 +16,7 @@ from flyq.client.records import ConsumerRecord, OffsetAndMetadata
 from flyq.model.ids import TopicPartition
 
 _UNBATCHED_PREFIX = "flyq-unbatched-until="
-"""Begins the metadata of a commit that has not passed `unbatched_until`, so that the partition's next owner gets it."""
+"""Begins the metadata of a commit that has not passed a hung batch, so that the partition's next owner splits it."""
 _UNBATCHED_METADATA = re.compile(_UNBATCHED_PREFIX + "([0-9]{1,19})")
 
 
@@ -95,7 +95,7 @@ class AssignedPartition:
         state: The fetch state, or None until the committed offset has been fetched.
         running_count: The number of records that the handlers of `consumer.run` are processing.
         highest_started: The highest offset for which a handler has started.
-        unbatched_until: A batch handler gets the records up to this offset one at a time. Commits store it.
+        unbatched_until: A batch handler gets the records up to this offset one at a time.
         ready: Whether records may be delivered.
         is_seek_provisional: Whether `done` comes from a seek that may be committed only once the partition is ready.
         reset_offset: The target of an offset reset. `done` is set to it once the earlier records are processed.
@@ -107,6 +107,7 @@ class AssignedPartition:
     __slots__ = (
         "_delivered",
         "_done",
+        "_hung_until",
         "committed",
         "has_uncommitted",
         "highest_started",
@@ -139,6 +140,7 @@ class AssignedPartition:
         self.running_count = 0
         self.highest_started = -1
         self.unbatched_until = -1
+        self._hung_until = -1
         self.ready = False
         self.is_seek_provisional = False
         self.reset_offset: int | None = None
@@ -188,16 +190,17 @@ class AssignedPartition:
         self.index = index
         self.rewind_offset = -1 if committed is None else committed.offset
         if committed is not None and (match := _UNBATCHED_METADATA.fullmatch(committed.metadata)):
-            self.unbatched_until = int(match[1])
+            self.unbatched_until = self._hung_until = int(match[1])
 
-    def unbatch(self, last_offset: int) -> None:
-        """Have the records up to this offset handled one at a time if they are read again, even by another process."""
+    def mark_hung(self, last_offset: int) -> None:
+        """Have a hung batch's records handled one at a time if they are read again, even by another process."""
+        self._hung_until = max(self._hung_until, last_offset)
         self.unbatched_until = max(self.unbatched_until, last_offset)
         if (done := self.done) is not None:
             self.done = OffsetAndMetadata(done.offset, self._metadata_at(done.offset), done.leader_epoch)
 
     def _metadata_at(self, offset: int) -> str:
-        return f"{_UNBATCHED_PREFIX}{self.unbatched_until}" if offset <= self.unbatched_until else ""
+        return f"{_UNBATCHED_PREFIX}{self._hung_until}" if offset <= self._hung_until else ""
 
     def mark_committed(self, offset: OffsetAndMetadata, index: int) -> None:
         """Record that `offset` was committed at this Raft index."""

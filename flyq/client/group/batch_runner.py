@@ -34,6 +34,7 @@ class BatchRunner(Runner):
         self._waiting: dict[Item, asyncio.TimerHandle] = {}
         """The open batches that wait for more records before they enter the scheduler."""
         self._least_outstanding = self._max_outstanding
+        self._waiting_partitions.batch_size = self._size
         self._update_max_outstanding()
 
     # -- joining ---------------------------------------------------------------------------------------------
@@ -120,16 +121,11 @@ class BatchRunner(Runner):
     def _continue_without(self, call: Call, failure: Failure) -> None:
         if type(batch := call.record) is HandlerBatch and not call.item.is_stale:
             # The process may end before the batch is split, and the next one would be just as slow.
-            call.item.owned.unbatch(batch.records[-1].offset)
+            call.item.owned.mark_hung(batch.records[-1].offset)
             size_option = "--batch-size" if self._is_supervised else "batch_size"
             advice = f"if it is only slow, lower {size_option} or raise {self._settings.time_limit.setting}"
             log.warning("the list of %s has not returned in time; %s", name_of(batch), advice)
         super()._continue_without(call, failure)
-
-    def _waits_for_hung_calls(self) -> bool:
-        """A batch may be slow only because of its size, so it is worth more time than a single record."""
-        are_batches = {type(call.record) for call in self.attempts.hung} == {HandlerBatch}
-        return are_batches or super()._waits_for_hung_calls()
 
     def _retry_delay(self, record: ConsumerRecord, attempt: int, failure: Failure) -> float | None:
         if type(record) is HandlerBatch and failure.is_refusal and failure.delay is None:

@@ -41,7 +41,7 @@ _CHECK_SECONDS = 0.5
 _HAND_OVER_SECONDS = 1.0
 """How long a task that a handler has started waits for that handler when it closes its reader."""
 _MIN_HUNG_SECONDS = 60.0
-"""A run that waits for hung calls does so for another time limit, and at least this long."""
+"""A run that nothing restarts waits for hung handlers for another time limit, and at least this long."""
 _BUSY_FRACTION = 0.8
 """The default executor lacks threads once all have been busy for this part of the time limit. It is less than 1,
 because their calls may have started a little later than the attempts that wait for a thread."""
@@ -265,12 +265,8 @@ class HandlerRun(ABC):
         hung_calls_fill_executor = busy_seconds >= limit and not self.attempts.uses_default_executor()
         if not self._is_blocked(hung_calls_fill_executor):
             self._unblocked_at = now
-        elif not self._waits_for_hung_calls() or now - self._unblocked_at >= max(limit, _MIN_HUNG_SECONDS):
+        elif self._is_supervised or now - self._unblocked_at >= max(limit, _MIN_HUNG_SECONDS):
             self._stop_as_blocked()
-
-    def _waits_for_hung_calls(self) -> bool:
-        """Whether hung calls that prevent progress get more time. `flyq worker` can replace its process instead."""
-        return not self._is_supervised
 
     def _on_hung(self, call: Call, failure: Failure) -> None:
         assert call.task is not None

@@ -30,8 +30,8 @@ from flyq.model.errors import DeliveryFailed, FlyqError
 _MIN_HISTORIES_TO_MERGE = 100
 _MAX_UNOWNED_FAILURES = 1_000
 _UNOWNED_ADVICE = (
-    "; the sender was outside the handlers, so it may have sent for this one (to fail only the right handler, submit a "
-    "pool's jobs with contextvars.copy_context().run)"
+    "; the sender was outside the handlers, so it may have sent for this one (to fail only the right handler, send "
+    "with the handler's producer argument, or else submit a pool's jobs with contextvars.copy_context().run)"
 )
 _sequence = count()
 _by_position = attrgetter("records")

@@ -227,11 +227,75 @@ async def test_a_revocation_does_not_wait_for_an_outage(client):
     assert (down.numbers, successor.numbers) == ([1], [1])
 
 
+def is_revoked(consumer):
+    return consumer._session.assignments.by_tp[FIRST].revoked
+
+
+class Gap:
+    """A handler that leaves offset 1 of `in` unstarted between two finished records.
+
+    It follows offset 0, which has the same key and finishes last. By then, the records of `other` are next in line.
+    """
+
+    def __init__(self, client, handle_other):
+        self.client = client
+        self.handle_other = handle_other
+        self.offsets = []
+
+    async def prepare(self):
+        await self.client.admin.create_topics({"other": {"num_partitions": 1}})
+        async with self.client.producer() as producer:
+            await producer.send_many("in", [(key, b"") for key in (b"a", b"a", b"b")], partition=0)
+        self.consumer = self.client.consumer(["in", "other"], group_id="g", auto_offset_reset="earliest")
+
+    async def handle(self, record):
+        if record.topic == "other":
+            await self.handle_other(record)
+            return
+        if record.offset == 0:
+            await until(lambda: self.offsets)
+            async with self.client.producer() as producer:
+                await producer.send_many("other", [b""] * 2)
+            await until(self._is_other_next)
+        self.offsets.append(record.offset)
+
+    def _is_other_next(self):
+        self.consumer._runner._queue_backlog()
+        self.consumer._runner.poll_and_dispatch()
+        return self.consumer._runner._scheduler.waiting == 2
+
+    async def revoke(self):
+        await until(lambda: self.offsets == [2, 0])
+        await self.consumer.subscribe("other")
+
+
+async def test_a_revocation_does_not_wait_for_the_outage_of_another_partition(client):
+    await (gap := Gap(client, Script(DatabaseDownError, DatabaseDownError).handle)).prepare()
+    async with running(gap.consumer, gap.handle, concurrency=2, retry=retry(backoff="1h")):
+        await gap.revoke()
+        await until(lambda: client.events.counts["partitions_revoked"])
+    assert (await client.admin.group_offsets("g"))[FIRST].offset == 1
+
+
+async def test_a_revocation_waits_for_a_handler_that_is_only_busy(client):
+    async def handle_other(record):
+        if record.offset == 0:
+            raise DatabaseDownError
+        await until(lambda: client.events.counts["record_retried"] and is_revoked(gap.consumer))
+        gap.consumer._runner._check(0)
+
+    await (gap := Gap(client, handle_other)).prepare()
+    async with running(gap.consumer, gap.handle, concurrency=2, retry=retry(backoff="1h")):
+        await gap.revoke()
+        await until(lambda: client.events.counts["partitions_revoked"])
+    assert (await client.admin.group_offsets("g"))[FIRST].offset == 3
+
+
 async def test_a_revocation_waits_for_an_ordinary_retry(client):
     async def handle(record):
         if flyq.current_attempt().number == 1:
             await consumer.subscribe("dead")
-            await until(lambda: consumer._session.assignments.by_tp[FIRST].revoked)
+            await until(lambda: is_revoked(consumer))
             raise KeyError
 
     await fill(client, 1)
@@ -306,6 +370,14 @@ async def test_a_partition_is_read_again_as_soon_as_its_retry_succeeds(client, m
         await until(lambda: consumer._runner and (consumer._runner._check(0) or consumer._runner.parked_partitions()))
         handler.is_failing = False
         await finished(client, 2 * LIMIT)
+
+
+async def test_resume_does_not_read_a_parked_partition(client):
+    await fill(client, 2 * LIMIT)
+    async with running(reader(client), FailingPartition(DatabaseDownError()).handle, concurrency=2) as consumer:
+        await until(lambda: consumer._runner and consumer._runner.parked_partitions())
+        consumer.resume()
+        assert consumer._session.assignments.by_tp[FIRST].state.paused
 
 
 async def test_nothing_is_parked_while_every_handler_waits(client):

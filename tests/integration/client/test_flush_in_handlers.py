@@ -197,7 +197,7 @@ async def test_a_failure_that_a_pool_has_caught_comes_with_advice(failed):
         job = Context()
         job.run(fail, failed)
         job.run(flush, failed)
-        with pytest.raises(DeliveryFailed, match="copy_context"), failed.raising(current_owner()):
+        with pytest.raises(DeliveryFailed, match=r"producer arg.*copy_context"), failed.raising(current_owner()):
             pass
         fail(failed)
         with pytest.raises(DeliveryFailed, match=r"missing$"), failed.raising(current_owner()):

@@ -72,9 +72,13 @@ def test_which_errors_are_refusals(error, is_refusal):
 def test_outage_on_takes_any_collection_of_classes():
     assert flyq.Retry(outage_on=[OSError]) == flyq.Retry(outage_on=(OSError,))
     assert flyq.Retry(outage_on=None) == flyq.Retry()
-    for value in ("OSError", (OSError(),)):
-        with pytest.raises(UsageError, match="outage_on must be a tuple of exception classes"):
-            flyq.Retry(outage_on=value)
+    assert failure_of(OSError(), outage_on=OSError).is_declared_outage
+
+
+@pytest.mark.parametrize("value", ["OSError", (OSError(),), int, (OSError, KeyboardInterrupt), (OSError | KeyError,)])
+def test_outage_on_takes_only_exception_classes(value):
+    with pytest.raises(UsageError, match="outage_on must be a tuple of"):
+        flyq.Retry(outage_on=value)
 
 
 @pytest.mark.parametrize(

@@ -93,12 +93,13 @@ def test_a_partition_is_lost_with_records_in_progress() -> None:
     assert assignments.by_key == {(7, 0): again}, "a newer adoption stays"
 
 
-def test_commits_carry_the_end_of_a_list_to_unbatch_until_they_pass_it() -> None:
+def test_commits_carry_the_end_of_a_hung_list_until_they_pass_it() -> None:
     assignments, owned = placed(10)
     owned.tracker = CommitTracker()
     owned.tracker.added(10, 11, 12)
-    owned.unbatch(11)
-    owned.unbatch(10)
+    owned.mark_hung(11)
+    owned.mark_hung(10)
+    assert owned.unbatched_until == 11
     for offset, unbatched_until in [(10, 11), (11, 11), (12, -1)]:
         commit = assignments.offsets_to_commit()[owned]
         successor = AssignedPartition((7, 0), 2)
@@ -106,6 +107,22 @@ def test_commits_carry_the_end_of_a_list_to_unbatch_until_they_pass_it() -> None
         assert (commit.offset, successor.unbatched_until) == (offset, unbatched_until)
         owned.tracker.finished(offset, 0)
     assert commit.metadata == ""
+
+
+def test_commits_do_not_carry_the_end_of_a_rejected_list() -> None:
+    assignments, owned = placed(10)
+    owned.tracker = CommitTracker()
+    owned.tracker.added(10, 11)
+    owned.unbatched_until = 11
+    owned.tracker.finished(10, 0)
+    assert assignments.offsets_to_commit()[owned].metadata == ""
+
+
+def test_a_hung_list_does_not_shorten_a_rejected_one() -> None:
+    owned = AssignedPartition((7, 0), 1)
+    owned.unbatched_until = 20
+    owned.mark_hung(11)
+    assert owned.unbatched_until == 20
 
 
 def test_other_metadata_unbatches_nothing() -> None:
@@ -117,5 +134,5 @@ def test_other_metadata_unbatches_nothing() -> None:
 
 def test_a_partition_without_a_position_commits_nothing_for_a_list() -> None:
     assignments, owned = placed()
-    owned.unbatch(11)
+    owned.mark_hung(11)
     assert assignments.offsets_to_commit() == {}

@@ -98,6 +98,13 @@ def test_the_limit_is_reduced_once_many_records_are_parked(usual, parked, is_red
     assert waiting.limit(usual) == (REDUCED_LIMIT if is_reduced else usual)
 
 
+def test_the_reduced_limit_has_room_for_a_batch():
+    waiting = WaitingPartitions()
+    waiting.batch_size = 500
+    waiting.parked.add(polled(MAX_PARKED_RECORDS + 1))
+    assert waiting.limit(LIMIT) == 500
+
+
 @pytest.mark.slow
 def test_memory_is_bounded_if_each_of_1000_partitions_fills_the_limit_and_waits():
     waiting = WaitingPartitions()
