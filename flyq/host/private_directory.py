@@ -7,7 +7,8 @@ import errno
 import fcntl
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from itertools import islice
 
 from flyq.host.filesystem import Buffer
 from flyq.host.os_filesystem import OsFile, OsFileSystem
@@ -31,18 +32,20 @@ class PrivateDirectory:
     def names(self) -> list[str]:
         return self._fs.list_dir(self.path) if self._fs.exists(self.path) else []
 
-    def tree(self, directory: str) -> dict[str, int]:
-        """Return the size of each file in or below a subdirectory, by its relative path. "" is the directory itself."""
-        sizes: dict[str, int] = {}
+    def tree(self, directory: str, limit: int | None = None) -> dict[str, int]:
+        """Return the sizes of up to `limit` files in or below a subdirectory, by relative path. "" is the directory."""
+        with contextlib.closing(self._walk(directory)) as files:
+            return dict(islice(files, limit))
+
+    def _walk(self, directory: str) -> Generator[tuple[str, int], None, None]:
         with contextlib.suppress(FileNotFoundError), os.scandir(self.path_of(directory)) as entries:
             for entry in entries:
                 name = os.path.join(directory, entry.name)
-                if entry.is_dir(follow_symlinks=False):
-                    sizes |= {} if entry.name == "lost+found" else self.tree(name)
-                else:
+                if not entry.is_dir(follow_symlinks=False):
                     with contextlib.suppress(FileNotFoundError):
-                        sizes[name] = entry.stat(follow_symlinks=False).st_size
-        return sizes
+                        yield name, entry.stat(follow_symlinks=False).st_size
+                elif entry.name != "lost+found":
+                    yield from self._walk(name)
 
     @contextlib.contextmanager
     def lock(self, name: str, *, exclusive: bool) -> Iterator[None]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from flyq.model.disk_space import LOW_SPACE_FRACTION
 from flyq.model.errors import StorageFull
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.model.units import format_size
@@ -42,10 +43,13 @@ def space_warnings(action: str, additions: Sequence[Addition], usable: Mapping[i
 
 
 def free_bytes(broker: DescribeBrokerResponse) -> int | None:
-    """Return how many bytes of records a broker can take at most, or None if that is unknown."""
+    """Return how many bytes of records a broker can take at most, or None if that is unknown.
+
+    It is known only for a low disk, because any other can still hold deleted records (S7).
+    """
     if broker.disk_full:
         return 0
-    return broker.disk_free if broker.disk_total > 0 else None
+    return broker.disk_free if 0 <= broker.disk_free < LOW_SPACE_FRACTION * broker.disk_total else None
 
 
 def check_room(additions: Sequence[Addition], min_insync: int, free: Mapping[int, int | None]) -> None:

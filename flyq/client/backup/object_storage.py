@@ -7,7 +7,7 @@ import errno
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import TYPE_CHECKING, TypeVar, cast
 
 import obstore
@@ -131,10 +131,10 @@ class ObjectStorage:
             return dict(map(_named_entry, found))
         return {name: entry for name, entry in self._all_entries() if after < name <= last}
 
-    def tree(self, directory: str) -> dict[str, int]:
+    def tree(self, directory: str, limit: int | None = None) -> dict[str, int]:
         def attempt() -> dict[str, int]:
             pages = obstore.list(self._store, directory or None, chunk_size=_PAGE_NAMES)
-            return {meta["path"]: meta["size"] for page in pages for meta in page}
+            return dict(islice(((meta["path"], meta["size"]) for page in pages for meta in page), limit))
 
         return self._request("", attempt)
 

@@ -117,7 +117,7 @@ class Remote:
         return {broker.broker_id: usable_bytes(details) if details else None for broker, details in brokers}
 
     async def free_space(self) -> dict[int, int | None]:
-        """Like `usable_space`, without a headroom and without fenced brokers. A disk that refuses records has 0."""
+        """Return the `free_bytes` of each unfenced broker that takes new replicas."""
         brokers = await self._describe_brokers()
         return {
             broker.broker_id: free_bytes(details) if details else None

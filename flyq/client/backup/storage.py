@@ -67,8 +67,8 @@ class Storage(Protocol):
     def entries(self, after: str, last: str) -> dict[str, Entry]:
         """List only the names above `after`, up to and including `last`."""
 
-    def tree(self, directory: str) -> dict[str, int]:
-        """Return the sizes of the files at any depth below `directory`, which can be empty. Only stores are nested."""
+    def tree(self, directory: str, limit: int | None = None) -> dict[str, int]:
+        """Return the sizes of up to `limit` files at any depth below `directory`, which can be empty."""
 
     def size(self, name: str) -> int: ...
 

@@ -9,7 +9,7 @@ from flyq.records.header import iter_headers
 
 
 class FakeRemote:
-    """Has the methods of `Remote`. Every partition that a restore exports has `log_start`, `log_end` and `log_size`."""
+    """Has the methods of `Remote`. All partitions that a restore exports have the same offsets and size."""
 
     principal = "admin"
     supported_level = WAITING_CONSUMERS_LEVEL
@@ -25,6 +25,7 @@ class FakeRemote:
         self.log_start = 0
         self.log_end = 1
         self.log_size = 0
+        self.transactional = False
         self._restored = {}
 
     def open_topics(self):
@@ -59,7 +60,7 @@ class FakeRemote:
     async def call_leader(self, topic, api, request, payload=()):
         if api is apis.EXPORT_RECORDS:
             bounds = {"log_start_offset": self.log_start, "log_end_offset": self.log_end}
-            return b.ExportRecordsResponse(log_size=self.log_size, **bounds), b""
+            return b.ExportRecordsResponse(log_size=self.log_size, transactional=self.transactional, **bounds), b""
         log = self._restored.setdefault((topic, request.partition), [])
         for _, header in iter_headers(b"".join(payload)):
             assert header.base_offset == (log[-1].next_offset if log else 0)

@@ -23,6 +23,8 @@ from flyq.model.remote_log import named_object
 STORE_OPTIONS = "--store-topic, --history, --skip-object and --skip-precheck"
 _AFTER_ALL_DECISIONS = 2**63 - 1
 _PARTITIONS_AT_ONCE = 8
+_NAMES_TO_RECOGNIZE = 20_000
+"""A mistaken location can be a whole file system or bucket, which would take hours to list."""
 _LIMITS = (
     "a remote store lacks the newest records, which were not uploaded, and all groups, users, ACLs and quotas; records "
     "that were deleted may return"
@@ -55,7 +57,7 @@ def is_store(storage: Storage) -> bool:
         try:
             storage.size(MANIFEST)
         except FileNotFoundError:
-            return bool(storage.tree("markers")) or any(map(_is_object, storage.tree("")))
+            return bool(storage.tree("markers")) or any(map(_is_object, storage.tree("", _NAMES_TO_RECOGNIZE)))
     return False
 
 

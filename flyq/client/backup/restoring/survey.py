@@ -102,32 +102,42 @@ def _additions(plan: RestorePlan, logs: dict[str, list[LogBounds]]) -> list[Addi
 
 
 async def check_room_to_replace(remote: Remote, plan: RestorePlan, cluster: b.ClusterMetadata) -> None:
-    """Raise `StorageFull` before a topic is closed, because only a finished restore opens it again (M14)."""
-    open_topics = {topic.name: topic for topic in plan.replaced if not topic.incomplete}
-    replacing = [topic for topic in plan.pending if topic.new.name in open_topics]
+    """Raise `StorageFull` before a topic is closed, because only a finished restore opens it again (M14).
+
+    It refuses only what is certain not to fit. If the copies of the originals may not, it adds a warning to `plan`.
+    """
+    originals = {topic.name: topic for topic in plan.replaced if not topic.incomplete}
+    replacing = [topic for topic in plan.pending if topic.new.name in originals]
     if not replacing:
         return
-    copies: list[Addition] = []
-    restored: list[Addition] = []
+    logs: dict[str, list[b.ExportRecordsResponse]] = {name: [] for name in originals}
 
     async def measure(item: tuple[b.ExportedTopic, int]) -> None:
         topic, number = item
         request = b.ExportRecordsRequest(topic.topic_id, number, max_bytes=1, cut=remote.index)
         log, _ = await remote.call_leader(topic.name, apis.EXPORT_RECORDS, request)
         if log.log_start_offset < log.log_end_offset:
-            copies.append(Addition(log.log_size, topic.replication_factor))
+            logs[topic.name].append(log)
 
-    # Eviction frees an unknown amount of space, so with tiered topics only a full disk is certain to be too small.
-    if not any(is_tiered(topic.configs) for topic in cluster.topics):
-        partitions = ((topic, number) for topic in open_topics.values() for number in range(topic.partitions))
-        await for_each(partitions, measure)
-        for topic in replacing:
-            if not is_tiered(topic.new.configs):
-                restored += (Addition(partition.size, topic.new.replication_factor) for partition in topic.partitions)
+    untiered = [topic for topic in originals.values() if not is_tiered(topic.configs)]
+    await for_each(((topic, number) for topic in untiered for number in range(topic.partitions)), measure)
     free = await remote.free_space()
-    # The steps are checked separately, because removing an original frees the space that its copy has taken.
-    check_room(copies, max(_min_insync(topic, cluster) for topic in open_topics.values()), free)
-    check_room(restored, max(topic.min_insync_replicas for topic in replacing), free)
+    can_evict = any(is_tiered(topic.configs) for topic in cluster.topics)  # which frees an unknown amount of space
+    for topic in replacing:  # each on its own, because removing an original frees the space that its copy has taken
+        original = originals[topic.new.name]
+        sizes = [] if can_evict else map(_least_copied_bytes, logs[original.name])
+        copy = [Addition(size, original.replication_factor) for size in sizes]
+        check_room(copy, _min_insync(original, cluster), free)
+        check_room([], topic.min_insync_replicas, free)
+    copies = [Addition(log.log_size, topic.replication_factor) for topic in untiered for log in logs[topic.name]]
+    plan.warnings += space_warnings("copy that --replace keeps", copies, await remote.usable_space())
+
+
+def _least_copied_bytes(log: b.ExportRecordsResponse) -> int:
+    """A copy lacks aborted and deleted records. A low disk has trimmed a segment of which half was deleted (S7)."""
+    if log.transactional:
+        return 0
+    return log.log_size // 2 if log.log_start_offset else log.log_size
 
 
 def _min_insync(topic: b.ExportedTopic, cluster: b.ClusterMetadata) -> int:

@@ -46,7 +46,13 @@ def test_replace_needs_room_on_enough_brokers(additions, min_insync, free, refus
 
 @pytest.mark.parametrize(
     ("fields", "expected"),
-    [({}, None), ({"disk_free": 5, "disk_total": 9}, 5), ({"disk_free": 5, "disk_total": 9, "disk_full": True}, 0)],
+    [
+        ({}, None),
+        ({"disk_total": 100}, None),
+        ({"disk_free": 14, "disk_total": 100}, 14),
+        ({"disk_free": 15, "disk_total": 100}, None),
+        ({"disk_free": 50, "disk_total": 100, "disk_full": True}, 0),
+    ],
 )
-def test_a_disk_that_refuses_records_has_no_room(fields, expected):
+def test_only_the_room_of_a_low_or_full_disk_is_known(fields, expected):
     assert free_bytes(DescribeBrokerResponse(1, "c", "", **fields)) == expected

@@ -277,6 +277,18 @@ def test_a_store_without_markers_is_recognized_by_its_objects(store):
     assert store.records() == offsets(0, 2) and store.warned("no markers/ directory")
 
 
+def test_a_location_without_markers_is_not_listed_whole(store, monkeypatch):
+    bucket = MemoryStore()
+    for number in range(5):
+        store.write(f"photos/{number}", b"1")
+        bucket.put(f"photos/{number}", b"1")
+    examined = []
+    monkeypatch.setattr("flyq.client.backup.from_store.manifest._NAMES_TO_RECOGNIZE", 3)
+    monkeypatch.setattr("flyq.client.backup.from_store.manifest._is_object", examined.append)
+    assert not is_store(LocalStorage(str(store.root))) and len(examined) == 3
+    assert not is_store(ObjectStorage("s3://bucket", bucket)) and len(examined) == 6
+
+
 def test_an_unknown_history_is_refused(store):
     store.add(0, 1)
     with pytest.raises(UsageError, match="must be older or newer"):

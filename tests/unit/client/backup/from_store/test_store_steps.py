@@ -381,24 +381,23 @@ OTHER_TIERED = ExportedTopic("other", 8, 5, 1, 1, TIERED)
 
 
 @pytest.mark.parametrize(
-    ("topics", "log_size", "configs", "space", "is_refused"),
+    ("topics", "log_size", "space", "is_refused"),
     [
-        ([ORIGINAL], 5000, {}, {1: 6000}, False),
-        ([ORIGINAL], 5000, {}, {1: 4000}, True),  # the copy
-        ([ORIGINAL], 10, {}, {1: 500}, True),  # the restored records
-        ([ORIGINAL], 10, TIERED, {1: 500}, False),
-        ([ORIGINAL, OTHER_TIERED], 5000, {}, {1: 500}, False),
-        ([ORIGINAL, OTHER_TIERED], 5000, {}, {1: 0}, True),
-        ([replace(ORIGINAL, configs=TIERED)], 5000, TIERED, {1: 0}, True),
-        ([replace(ORIGINAL, incomplete=True)], 5000, {}, {1: 0}, False),  # it is closed already
-        ([OTHER_TIERED], 5000, {}, {1: 0}, False),
-        ([MIRRORED], 10, {}, {1: 0, 2: 6000}, True),
-        ([replace(MIRRORED, configs={"min.insync.replicas": "1"})], 10, {}, {1: 0, 2: 6000}, False),
-        ([ORIGINAL], 10, {}, {1: 0, 2: 6000}, False),
+        ([ORIGINAL], 5000, {1: 6000}, False),
+        ([ORIGINAL], 5000, {1: 4000}, True),  # the copy
+        ([ORIGINAL], 10, {1: 500}, False),  # removing the original may free enough for the restored records
+        ([ORIGINAL, OTHER_TIERED], 5000, {1: 500}, False),
+        ([ORIGINAL, OTHER_TIERED], 5000, {1: 0}, True),
+        ([replace(ORIGINAL, configs=TIERED)], 5000, {1: 0}, True),
+        ([replace(ORIGINAL, incomplete=True)], 5000, {1: 0}, False),  # it is closed already
+        ([OTHER_TIERED], 5000, {1: 0}, False),
+        ([MIRRORED], 10, {1: 0, 2: 6000}, True),
+        ([replace(MIRRORED, configs={"min.insync.replicas": "1"})], 10, {1: 0, 2: 6000}, False),
+        ([ORIGINAL], 10, {1: 0, 2: 6000}, False),
     ],
 )  # fmt: skip
 async def test_replace_refuses_before_it_closes_a_topic_that_it_has_no_room_for(
-    site, topics, log_size, configs, space, is_refused
+    site, topics, log_size, space, is_refused
 ):
     site.fill()
     site.store.describe(brokers=3)  # so that the restore keeps the replication factor of 1
@@ -407,7 +406,7 @@ async def test_replace_refuses_before_it_closes_a_topic_that_it_has_no_room_for(
     site.cluster.space = space
     site.is_preview = not is_refused
     with pytest.raises(StorageFull, match="Nothing was changed") if is_refused else nullcontext():
-        await site.restore(RestoreOptions(replace=True, configs=configs))
+        await site.restore(RestoreOptions(replace=True))
     assert apis.FREEZE_TOPIC not in site.cluster.changes
 
 
@@ -419,11 +418,32 @@ async def test_a_restored_topic_needs_room_on_its_own_number_of_brokers(site):
         await site.restore(RestoreOptions(replace=True, replication_factor=2))
 
 
-async def test_deleted_records_need_no_room(site):
+@pytest.mark.parametrize(
+    ("log", "room", "is_refused"),
+    [
+        ({}, 9000, True),
+        ({"log_start": 5}, 6000, False),
+        ({"log_start": 5}, 4000, True),
+        ({"log_start": 9}, 4000, False),
+        ({"transactional": True}, 4000, False),
+    ],
+)
+async def test_deleted_and_aborted_records_need_no_room(site, log, room, is_refused):
     site.fill()
     site.cluster.topics = {"t": ORIGINAL}
-    site.cluster.log_size = 10**9
-    site.cluster.log_start = site.cluster.log_end
-    site.cluster.space = {1: 6000}
+    vars(site.cluster).update(log, log_end=9, log_size=10_000, space={1: room})
     site.is_preview = True
-    assert about("will be replaced", await site.restore(RestoreOptions(replace=True)))
+    with pytest.raises(StorageFull) if is_refused else nullcontext():
+        await site.restore(RestoreOptions(replace=True))
+
+
+@pytest.mark.parametrize(("configs", "room", "warns"), [({}, 6000, True), ({}, 11_000, False), (TIERED, 6000, False)])
+async def test_copies_that_fit_only_one_at_a_time_get_a_warning(site, configs, room, warns):
+    site.fill()
+    site.store.describe("c/2/0-bb", name="u")
+    site.store.add(0, 1, "c/2/0-bb")
+    site.cluster.topics = {"t": ORIGINAL, "u": ExportedTopic("u", 8, 5, 1, 1, configs)}
+    site.cluster.log_size = 5000
+    site.cluster.space = {1: room}
+    site.is_preview = True
+    assert bool(about("--replace keeps may not fit", await site.restore(RestoreOptions(replace=True)))) == warns
