@@ -41,7 +41,7 @@ class Describer:
         store: CheckedStore,
         image: Callable[[], MetadataImage],
         topic_defaults: Mapping[str, str],
-        on_abandoned: Callable[[str], None],
+        on_abandoned: Callable[[str, int | None], None],
     ) -> None:
         self._store = store
         self._image = image
@@ -89,7 +89,7 @@ class Describer:
             return str(error)
         finally:
             if self._live_log(partition, prefix) is None:
-                self._on_abandoned(prefix)
+                self._on_abandoned(prefix, None)
         return ""
 
     async def _due(self, led: Collection[PartitionId]) -> list[tuple[PartitionId, str, Description]]:

@@ -91,8 +91,9 @@ class _Sending(NamedTuple):
 class Tiering:
     """The driver of `TieredLeader`.
 
-    `propose` returns once this broker has applied the command, or raises `FlyqError`. `on_abandoned` is called with the
-    prefix of a remote log that was retired during an upload. `idle_seconds` is the interval between retention checks.
+    `propose` returns once this broker has applied the command, or raises `FlyqError`. `on_abandoned` is
+    `Remover.abandoned`, for an object that was deleted during its upload. `idle_seconds` is the interval between
+    retention checks.
     """
 
     def __init__(
@@ -102,7 +103,7 @@ class Tiering:
         partitions: PartitionDirectory,
         store: CheckedStore,
         propose: Callable[[Command], Awaitable[object]],
-        on_abandoned: Callable[[str], None],
+        on_abandoned: Callable[[str, int | None], None],
         idle_seconds: float,
         verifier: Verifier,
     ) -> None:
@@ -405,7 +406,7 @@ class Tiering:
             try:
                 await self._store.replace(job.prefix, job.row, rebuilt.data)
             finally:
-                self._report_if_retired(led, job.prefix)
+                self._report_if_deleted(led, job.prefix, job.row)
         name = object_name(job.prefix, job.row)
         if not await self._verifier.is_intact(led.partition.id, job.prefix, job.row):
             raise StoreUnavailable(f"{name} was uploaded again, but is still missing or damaged")
@@ -456,15 +457,18 @@ class Tiering:
             return True
 
     async def _put(self, led: _LedPartition, command: AddRemoteObject, encoded: EncodedObject) -> None:
+        row = RemoteObject(*command.row)
         try:
-            await self._store.put(object_name(command.prefix, RemoteObject(*command.row)), encoded.data)
+            await self._store.put(object_name(command.prefix, row), encoded.data)
         finally:
             self._uploads.release()
-            self._report_if_retired(led, command.prefix)
+            self._report_if_deleted(led, command.prefix, row)
 
-    def _report_if_retired(self, led: _LedPartition, prefix: str) -> None:
+    def _report_if_deleted(self, led: _LedPartition, prefix: str, row: RemoteObject) -> None:
         if (remote := led.leader.remote) is None or remote.prefix != prefix:
-            self._on_abandoned(prefix)
+            self._on_abandoned(prefix, None)
+        elif row.end <= remote.start:
+            self._on_abandoned(prefix, remote.start)
 
     async def _record(self, led: _LedPartition, command: AddRemoteObject) -> None:
         """Repeat the command until the metadata decides it. Whatever the outcome, the object stays (U5)."""

@@ -57,12 +57,12 @@ class Remover:
         self._is_controller = is_controller
         self._obstacle = obstacle
         self._listings: dict[str, _Listing] = {}
-        self._abandoned: set[str] = set()
+        self._abandoned: set[tuple[str, int | None]] = set()
         self.problem = ""
 
-    def abandoned(self, prefix: str) -> None:
-        """Empty a prefix whose remote log was retired during an upload, because the controller may have finished."""
-        self._abandoned.add(prefix)
+    def abandoned(self, prefix: str, start: int | None) -> None:
+        """Repeat a removal that may have ended before an upload did. `start` is None if the remote log is retired."""
+        self._abandoned.add((prefix, start))
 
     async def run(self, led: Callable[[], Collection[PartitionId]]) -> None:
         """Run until cancelled. `led` returns the tiered partitions that this broker leads."""
@@ -82,7 +82,7 @@ class Remover:
         logs = [log async for partition in Paced(led) if (log := remote.logs.get(partition)) and log.start]
         self._listings = {log.prefix: self._listings[log.prefix] for log in logs if log.prefix in self._listings}
         jobs: list[Callable[[], Awaitable[None]]] = [partial(self._trim, log) for log in logs if self._is_due(log, now)]
-        jobs += [partial(self._empty_abandoned, prefix) for prefix in self._abandoned]
+        jobs += [partial(self._remove_abandoned, *entry) for entry in self._abandoned]
         if self._is_controller():
             jobs += [partial(self._empty_retired, *entry) for entry in remote.retired.items()]
         problems = []
@@ -109,9 +109,13 @@ class Remover:
         next_at = now + log.object_count / _LISTED_PER_SECOND
         self._listings[log.prefix] = _Listing(log.start, next_at, now + _ORPHAN_SECONDS)
 
-    async def _empty_abandoned(self, prefix: str) -> None:
-        await self._store.remove_deleted(prefix, None)
-        self._abandoned.discard(prefix)
+    async def _remove_abandoned(self, prefix: str, start: int | None) -> None:
+        self._abandoned.discard((prefix, start))  # first, because another upload can end during the removal
+        try:
+            await self._store.remove_deleted(prefix, start)
+        except StoreUnavailable:
+            self.abandoned(prefix, start)
+            raise
 
     async def _empty_retired(self, partition: PartitionId, prefix: str) -> None:
         await self._store.remove_deleted(prefix, None)

@@ -256,12 +256,20 @@ async def test_only_a_lost_object_that_could_be_rebuilt_is_replaced(is_intact, r
     assert (ROW in led.leader.not_rebuildable) == (rebuilt is None)
 
 
-@pytest.mark.parametrize(("remote", "is_retired"), [(None, True), (Mock(prefix="q"), True), (Mock(prefix="p"), False)])
-def test_an_upload_to_a_retired_prefix_is_removed(remote, is_retired):
+@pytest.mark.parametrize(
+    ("remote", "removals"),
+    [
+        (None, [("p", None)]),
+        (RemoteLog("q", 0, 9), [("p", None)]),
+        (RemoteLog("p", 3, 9), []),
+        (RemoteLog("p", 4, 9), [("p", 4)]),
+    ],
+)
+def test_an_upload_whose_records_were_deleted_meanwhile_is_removed(remote, removals):
     made, led = driver()
     led.leader.remote = remote
-    made._report_if_retired(led, "p")
-    assert made._on_abandoned.called == is_retired
+    made._report_if_deleted(led, "p", ROW)
+    assert [call.args for call in made._on_abandoned.mock_calls] == removals
 
 
 async def test_a_slow_confirmation_is_awaited(monkeypatch):

@@ -50,6 +50,17 @@ async def test_a_leader_removes_deleted_objects_and_the_controller_retired_ones(
     assert [call.args[0] for call in world.propose.mock_calls] == [DropRemoteLog(*RETIRED, "retired")] * is_controller
 
 
+@pytest.mark.parametrize(("start", "kept"), [(10, 2), (None, 0)])
+async def test_a_removal_is_repeated_for_a_late_upload_until_it_succeeds(start, kept):
+    world = World(is_controller=False)
+    world.remover.abandoned("live", start)
+    world.backend.remove = AsyncMock(wraps=world.backend.remove, side_effect=PermissionError("denied"))
+    assert "denied" in await world.remover._poll([])
+    world.backend.remove.side_effect = None
+    assert await world.remover._poll([]) == "" and len(world.files("live")) == kept
+    assert not world.remover._abandoned
+
+
 @pytest.mark.parametrize("obstacle", ["", "a copied disk"])
 async def test_an_obstacle_prevents_all_removals(monkeypatch, obstacle):
     monkeypatch.setattr(removal, "_POLL_SECONDS", 0)
