@@ -108,8 +108,6 @@ async def check_room_to_replace(remote: Remote, plan: RestorePlan, cluster: b.Cl
     """
     originals = {topic.name: topic for topic in plan.replaced if not topic.incomplete}
     replacing = [topic for topic in plan.pending if topic.new.name in originals]
-    if not replacing:
-        return
     logs: dict[str, list[b.ExportRecordsResponse]] = {name: [] for name in originals}
 
     async def measure(item: tuple[b.ExportedTopic, int]) -> None:
