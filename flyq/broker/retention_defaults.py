@@ -143,11 +143,12 @@ class RetentionDefaults:
 
     def _adopt(self, responses: Collection[_Response]) -> bool:
         """For each omitted setting, take the value that keeps the most. Return whether any has changed."""
-        safest: dict[str, str] = {}
+        safest = dict(self.values)
         for response in responses:
             for key, value in response.values.items():
-                if key not in self._configured:
-                    safest[key] = self._safer(key, safest.get(key, self.values.get(key)), value)
+                own = {key: safest[key]} if key in safest else {}
+                if key not in self._configured and _keeps_more({key: value}, own):
+                    safest[key] = value if self._is_new and not own else _KEEP_ALL.get(key, value)
         changed = {key: value for key, value in safest.items() if value != self.values.get(key)}
         action = "is not configured, and takes another broker's value"
         self._add(changed, action)
@@ -166,15 +167,6 @@ class RetentionDefaults:
             *(action, retention_ms),
         )
         return True
-
-    def _safer(self, key: str, current: str | None, other: str) -> str:
-        """Return a value that keeps what `current`, or the default if that is None, and `other` keep."""
-        if current is None and self._is_new:
-            return other
-        own = {} if current is None else {key: current}
-        if current is not None and not _keeps_more({key: other}, own):
-            return current
-        return _KEEP_ALL[key] if key in _KEEP_ALL and _keeps_more(own, {key: other}) else other
 
     def _add(self, values: Mapping[str, str], action: str) -> None:
         for key, value in sorted(values.items()):

@@ -112,6 +112,11 @@ def test_an_unsafe_eviction_is_detected(name: str) -> None:
 
 
 @pytest.mark.slow
+def test_different_settings_on_each_broker_violate_nothing() -> None:
+    assert all(run_seed(seed, settings=True).counts["broker settings"] for seed in range(8))
+
+
+@pytest.mark.slow
 def test_reassignments_violate_nothing() -> None:
     worlds = [run_seed(seed, moves=True) for seed in range(8)]
     assert all(sum(world.counts[kind] for world in worlds) for kind in ("move completed", "replica deleted"))
