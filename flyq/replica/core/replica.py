@@ -142,8 +142,10 @@ class Replica:
         own = self._own_config
         self._config = own if policy in ("", own.flush_policy) else replace(own, flush_policy=policy)
 
-    def _follow_flush_policy(self, push: PartitionPush, now: Now) -> None:
+    def _follow_flush_policy(self, sender: int, push: PartitionPush, now: Now) -> None:
         """Flush as the current leader's push requires (F11)."""
+        if push.leader_epoch != self.state.leader_epoch or sender != self.state.leader:
+            return
         if push.flush_policy != self._leader_policy:
             self._use_leader_policy(push.flush_policy)
             self._run_deferred(now)
@@ -311,8 +313,8 @@ class Replica:
                 self.role.pushed(sender, push, now)
             except CorruptLog as error:
                 self.damaged(error, now)
-            if push.leader_epoch == self.state.leader_epoch and sender == self.state.leader:
-                self._follow_flush_policy(push, now)
+            if push.flush_policy != self._leader_policy or not push.flush_policy:
+                self._follow_flush_policy(sender, push, now)
             if not self.store.settled:
                 self._accept_restarts()
         elif self.role is None and self.damage is None and (early_push := copy_if_empty(push)) is not None:
