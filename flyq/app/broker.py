@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from flyq.app.advertised import PEER, default_advertised_host, parse_advertised
 from flyq.app.binding import BindingCheck
 from flyq.app.config import BrokerConfig
+from flyq.app.config_comparison import compared_settings
 from flyq.app.config_listeners import ANY_ADDRESS, Listener
 from flyq.app.config_oauth import OAuthSection
 from flyq.app.config_values import is_loopback
@@ -258,6 +259,7 @@ class Broker:
             max_transaction_timeout_ms=config.limits.max_transaction_timeout_ms,
             offsets_retention_ms=config.limits.offsets_retention_ms,
             explicit_offsets_retention=config.explicit_offsets_retention,
+            compared_settings=compared_settings(config),
         )
 
     def _make_gateway(self, core: BrokerCore, counts: GatewayCounts) -> Gateway:

@@ -170,7 +170,15 @@ class RunningBroker:
         self.history.start()
         stops.callback(self.history.stop)
         return BrokerDescriber(
-            logs, cluster_id, settings, registry, self._facts, metrics.text, threads, self.process_monitor
+            logs,
+            cluster_id,
+            settings,
+            resources.defaults,
+            registry,
+            self._facts,
+            metrics.text,
+            threads,
+            self.process_monitor,
         )
 
     def _start_services(

@@ -99,3 +99,5 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     connection_limit: ConnectionLimit | None = None
     """The limit that the client ports share, for monitoring."""
     initial_feature_level: int = HIGHEST_LEVEL
+    compared_settings: Mapping[str, str] = {}
+    """The configuration that should be equal on all brokers, as text and without `topic_defaults`, for monitoring."""

@@ -106,7 +106,7 @@ OPTIONS: dict[str, dict[str, Rule]] = {
         "--topic=": _ARGUMENT,
         "--compression-codec=": Rule(lambda codec: ["-z", codec or "gzip"]),
         "--request-required-acks=": Rule(lambda acks: ["--acks", "all" if acks == "-1" else acks]),
-        "--request-timeout-ms=": Rule(_with("--timeout")),
+        "--request-timeout-ms=": Rule(lambda value: ["--timeout", f"{value}ms"]),
         "--producer.config=": _CLIENT_FILE,
         "--producer-property=": _CLIENT_SETTING,
         **dict.fromkeys(("--property=", "--reader-property=", "--line-reader="), _PARSE),

@@ -83,6 +83,7 @@ BACKLOG_GROWING = "backlog-growing"  # compaction or indexing does not keep up w
 EXPIRED_ON_ARRIVAL = "expired-on-arrival"  # batches were already older than `retention.ms` when they were produced
 MIXED_KEY_HASHES = "mixed-key-hashes"
 RISKY_CONFIG = "risky-config"
+SETTINGS_DIFFER = "settings-differ"  # brokers differ in a setting that should be equal
 RACK_PLACEMENT = "rack-placement"
 BROKER_LOSS = "broker-loss"  # losing one broker would stop the cluster or a partition
 DIAGNOSTICS_UNAVAILABLE = "not-told"  # a request got no response, or an older broker reported too little detail

@@ -11,8 +11,10 @@ from typing import NamedTuple
 import msgspec
 
 from flyq import _build
+from flyq.broker.monitoring.compared_settings import settings_in_effect
 from flyq.broker.monitoring.health import HealthFacts, failures, notices
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
+from flyq.broker.retention_defaults import RetentionDefaults
 from flyq.broker.services.context import LogContext
 from flyq.broker.settings import BrokerSettings
 from flyq.host import accelerator, process
@@ -47,6 +49,7 @@ class BrokerDescriber:
         context: LogContext,
         cluster_id: str,
         settings: BrokerSettings,
+        defaults: RetentionDefaults,
         registry: ConnectionRegistry,
         facts: Callable[[], HealthFacts],
         metrics: Callable[[], Awaitable[bytes]],
@@ -57,6 +60,7 @@ class BrokerDescriber:
         self._context = context
         self._cluster_id = cluster_id
         self._settings = settings
+        self._defaults = defaults
         self._registry = registry
         self._health_facts = facts
         self._render_metrics = metrics
@@ -109,6 +113,9 @@ class BrokerDescriber:
                 oauth=[oauth_info(provider, image.security) for provider in settings.oauth],
                 address_warnings=list(settings.address_warnings),
                 notices=[msgspec.structs.replace(it, text=it.text[:_MAX_TEXT]) for it in notices(facts)],
+                settings=settings_in_effect(settings, self._defaults, image.configs)
+                if request.message.settings
+                else {},
             ),
             (metrics,) if metrics else (),
         )

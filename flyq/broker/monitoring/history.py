@@ -74,10 +74,11 @@ class History:
     async def describe(self, request: ServiceRequest[DescribeHistoryRequest]) -> Reply[DescribeHistoryResponse]:
         message = request.message
         response = DescribeHistoryResponse(self._broker_id, SAMPLE_MS, TREND_MS)
+        since_ms = self._wall_ms() - message.last_ms if message.last_ms else message.since_ms
         if message.samples:
-            response.samples = [sample_info for sample_info in self._samples if sample_info.at_ms >= message.since_ms]
+            response.samples = [sample_info for sample_info in self._samples if sample_info.at_ms >= since_ms]
         if message.events:
-            response.events = self._events.since(message.since_ms)
+            response.events = self._events.since(since_ms)
         rows: list[Lag] = []
         if message.groups and message.only_groups:
             rows, response.offsets_left_out = await self._lag.measure_groups(set(message.only_groups))

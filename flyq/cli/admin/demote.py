@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from flyq.cli.common.durations import option_duration_ms
 from flyq.cli.common.options import dry_run_option, format_option, usage_errors, with_admin
 from flyq.cli.common.output import JSON, emit_json, note
 from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_NODE_ID
 from flyq.model.reports.limits import abbreviate
 from flyq.model.slow_broker import needs_demoted, suspension_text
-from flyq.model.units import parse_duration_ms
 from flyq.program.exit_codes import EXIT_CODES
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ async def demote(
     restart.
     """
     with usage_errors("--suspend"):
-        suspend_ms = None if suspend is None else parse_duration_ms(suspend, default_unit="s")
+        suspend_ms = None if suspend is None else option_duration_ms("--suspend", suspend, default_unit="s")
     changed = await client.admin.demote_broker(broker_id, cancel=cancel, validate_only=dry_run, suspend_ms=suspend_ms)
     if changed:
         result = ("would be " if dry_run else "") + ("returned" if cancel else "demoted")

@@ -18,6 +18,7 @@ from flyq.model import reasons as codes
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.listeners import KAFKA, listener_protocols
 from flyq.model.messages.broker import DescribeBrokerResponse, LatencyInfo
+from flyq.model.reports.clock_skew import CLOCK_SKEW_WARNING_MS
 from flyq.model.reports.disk_health import disk_reasons
 from flyq.model.reports.limits import abbreviate
 from flyq.model.slow_broker import slow_broker_notices, suspension_text
@@ -31,7 +32,7 @@ MIN_SAMPLES = 100
 MIN_RECENT_FLUSHES = 5
 """Minimum sample count for a recent median. A slow disk completes few flushes."""
 OPEN_FILES_WARNING_FRACTION = 0.8
-CLOCK_SKEW_WARNING_MS, CLOCK_SKEW_ERROR_MS = 1_000, 30_000
+CLOCK_SKEW_ERROR_MS = 30_000
 CERTIFICATE_WARNING_DAYS = 30
 DAY_MS = 86_400_000
 MEMORY_FILESYSTEMS = ("tmpfs", "ramfs")

@@ -17,7 +17,7 @@ from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting
 from flyq.model.messages.core import TopicDescription
 from flyq.model.reports.group_lag import QUEUE_LIMIT_TEXT, is_lagging
-from flyq.model.reports.limits import Priority, abbreviate, group_priority
+from flyq.model.reports.limits import abbreviate
 from flyq.model.reports.retention_notice import retention_notice
 from flyq.model.reports.survival import USUAL_REPLICATION_FACTOR
 
@@ -183,47 +183,8 @@ def _text(group: bytes) -> str:
     return group.decode("utf-8", "backslashreplace")
 
 
-def group_lag(facts: Facts) -> Iterator[Finding]:
-    """Report groups that are far behind, each with its worst partition.
-
-    A wait that the record's timestamp does not show is only information, because consumers may wait for that time.
-    """
-    lagging: dict[bytes, tuple[float, str]] = {}
-    dated_ahead: dict[bytes, tuple[float, str]] = {}
-    committing = {listing.group for listing in facts.groups if listing.partitions}
-    reported = facts.reported_lags()
-    waits = {(it.group, it.topic, it.partition): it.wait_seconds for it in facts.group_partitions}
-    for position in facts.lagging:
-        if position.committed < 0 and position.group not in committing:
-            continue  # see `unread_records.without_commit`
-        if position.jobs is not None or position.seconds is None:
-            continue
-        seconds = max(position.seconds, waits.get((position.group, position.topic, position.partition), 0))
-        if reported[position.group].is_late_in(position.topic, seconds):
-            location = f"{position.topic}-{position.partition} ({position.lag:,} records)"
-            observation = f"{_text(position.group)} is {short_seconds(seconds)} behind in {location}"
-            found = lagging if is_lagging(position.seconds) else dated_ahead
-            found[position.group] = max(found.get(position.group, (0.0, "")), (seconds, observation))
-    if observations := [text for group, (_, text) in sorted(dated_ahead.items()) if group not in lagging]:
-        advice = "unless the consumers wait for their records' timestamps, check them and the producers' clocks"
-        observation = f"{abbreviate(observations)}, at a record that is dated after its arrival"
-        yield Finding(INFO, codes.CONSUMER_LAG, "groups", observation, advice)
-    if lagging:
-        running = {listing.group for listing in facts.groups if listing.members}
-
-        def priority(group: bytes) -> Priority:
-            seconds = lagging[group][0]  # a group that stopped long ago is far behind
-            return group_priority(has_members=group in running, is_queue=False, lag=seconds, idle=seconds)
-
-        observation = abbreviate([lagging[group][1] for group in sorted(lagging, key=priority)])
-        advice = "check members with flyq admin groups describe; start consumers, or delete the group if it is unused"
-        yield Finding(
-            WARNING, codes.CONSUMER_LAG, f"{len(lagging)} group{'s' if len(lagging) > 1 else ''}", observation, advice
-        )
-
-
 def unmeasured_groups(facts: Facts) -> Iterator[Finding]:
-    """Report the groups that `group_lag` could not check. That is a problem only if one of them has members."""
+    """Report the groups that `lag.group_lag` could not check. That is a problem only if one of them has members."""
     unmeasured = set(facts.unmeasured_groups)
     running = [listing.group for listing in facts.groups if listing.members and listing.group in unmeasured]
     if unmeasured:

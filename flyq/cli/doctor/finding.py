@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from flyq.model.masking import mask
-from flyq.model.reasons import runbook
+from flyq.model.reasons import SETTINGS_DIFFER, runbook
 
 OK, INFO, WARNING, ERROR = "ok", "info", "warning", "error"
 SEVERITIES = (ERROR, WARNING, INFO, OK)
@@ -29,6 +29,8 @@ class Finding(NamedTuple):
 
     def fails(self, strict: bool) -> bool:
         """Return whether the finding changes the exit code. Advice does so only if `strict`."""
+        if self.code == SETTINGS_DIFFER:  # it must not stop a script that changes a setting one broker at a time
+            return False
         return self.is_problem or (strict and self.severity == INFO)
 
     def row(self) -> dict[str, str]:

@@ -2,34 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
 from flyq.model import reasons as codes
-from flyq.model.messages.broker import OAuthInfo
 from flyq.model.reports.limits import MAX_LISTED_USERS, abbreviate
+from flyq.model.reports.setting_differences import oauth_differences
 
 _ADVICE = "give all brokers the same [oauth] sections, and restart those that change"
 
 
 def sections(facts: Facts) -> Iterator[Finding]:
     """Compare the `[oauth]` sections of the brokers that have responded, by issuer."""
-    by_broker = {
-        str(broker_id): {section.issuer: section for section in broker.about.oauth}
-        for broker_id, broker in sorted(facts.brokers.items())
-        if broker.about is not None
-    }
-    for issuer in sorted({issuer for found in by_broker.values() for issuer in found}):
+    brokers = facts.broker_descriptions()
+    for issuer, problems in oauth_differences(brokers).items():
         subject = f"OAuth issuer {issuer}"
-        present = {broker: found[issuer] for broker, found in by_broker.items() if issuer in found}
-        problems = list(_differences(present))
-        if missing := [broker for broker in by_broker if broker not in present]:
-            problems.insert(0, f"broker {abbreviate(missing)} has no section for it, and refuses its tokens")
         for problem in problems:
             yield Finding(WARNING, codes.OAUTH_DIFFERS, subject, problem, _ADVICE)
         if not problems:
-            yield Finding(OK, codes.OAUTH_DIFFERS, subject, f"the same settings on broker {abbreviate(list(present))}")
+            observation = f"the same settings on broker {abbreviate(list(map(str, brokers)))}"
+            yield Finding(OK, codes.OAUTH_DIFFERS, subject, observation)
 
 
 def administrators(facts: Facts) -> Iterator[Finding]:
@@ -46,14 +39,3 @@ def administrators(facts: Facts) -> Iterator[Finding]:
             )
             advice = "set refuse_administrators = true in the issuer's [oauth] section"
             yield Finding(INFO, codes.OAUTH_ADMINISTRATORS, f"OAuth issuer {issuer}", observation, advice)
-
-
-def _differences(sections: Mapping[str, OAuthInfo]) -> Iterator[str]:
-    """Describe each setting that differs. One that a broker's version does not report is not compared."""
-    brokers_by_value: dict[str, dict[str, list[str]]] = {}
-    for broker, section in sections.items():
-        for setting, digest in section.digests.items():
-            brokers_by_value.setdefault(setting, {}).setdefault(digest, []).append(broker)
-    for setting, groups in brokers_by_value.items():
-        if len(groups) > 1:
-            yield f"{setting} differs between {' and '.join(f'broker {abbreviate(ids)}' for ids in groups.values())}"

@@ -12,16 +12,22 @@ from flyq.model import reasons as codes
 
 _MISSING_ACL = re.compile(r"(?P<principal>\S+) may not (?P<operation>\w+) (?:cluster.*|topic (?P<topic>\S+))")
 """A denial that an ACL would lift. One that is due to a token's scopes starts with "this token of"."""
+_MORE_THAN_DESCRIBE = re.compile(r"(?:this token of )?\S+ may not (?!describe )\w+ .*")
 _OTHER_CREDENTIALS = "pass --config with an administrator's client.toml"
 
 
 def not_permitted(facts: Facts) -> Iterator[Finding]:
-    """Report each missing permission once, with the checks that need it."""
+    """Report each missing permission once, with the checks that need it.
+
+    A login for monitoring needs only `describe`, so a check that needs more is skipped without a problem.
+    """
     for denial, checks in sorted(facts.denied.items()):
         observation = f"not permitted: {denial}; not checked: {', '.join(sorted(checks))}"
+        severity = INFO if _MORE_THAN_DESCRIBE.fullmatch(denial) else WARNING
         if "cluster" in checks:
+            severity = WARNING
             observation += "; so it is unknown whether the cluster is healthy, or survives the loss of a broker"
-        yield Finding(WARNING, codes.DIAGNOSTICS_UNAVAILABLE, "permissions", observation, _advice(denial))
+        yield Finding(severity, codes.DIAGNOSTICS_UNAVAILABLE, "permissions", observation, _advice(denial))
     if facts.hidden_topics:
         observation = f"not permitted: {facts.hidden_topics} topic(s) were not checked, for lack of describe on them"
         yield Finding(INFO, codes.DIAGNOSTICS_UNAVAILABLE, "permissions", observation, _OTHER_CREDENTIALS)

@@ -12,8 +12,10 @@ from aiohttp import web
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.query import flag
 from flyq.gateway.responses import error_body, json_response, message_to_dict
+from flyq.gateway.rest.clocks import blame_clocks
 from flyq.gateway.rest.groups import LaggingGroups, RestGroups
 from flyq.gateway.rest.transactions import RestTransactions
+from flyq.host.clock import stopwatch
 from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting, merge_waiting
 from flyq.model.errors import FlyqError
@@ -21,11 +23,13 @@ from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
 from flyq.model.reasons import runbook
+from flyq.model.reports.clock_skew import ClockSkew, clock_skews
 from flyq.model.reports.disk_health import disk_reasons
 from flyq.model.reports.group_lag import GROUP_LATE_SECONDS, QUEUE_LIMIT_TEXT
 from flyq.model.reports.lag_rules import MAX_NOTICES
 from flyq.model.reports.limits import Priority, fair_share, group_priority
 from flyq.model.reports.retention_notice import missed_notice, retention_notice
+from flyq.model.reports.setting_differences import oauth_differences, setting_differences
 from flyq.model.slow_broker import slow_broker_notices
 from flyq.protocol import apis
 
@@ -77,13 +81,15 @@ class RestCluster:
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         with_lag = flag(request.query, "lag")
-        responses, unhealthy, (groups, offsets_left_out, missed, notices), overdue, letters = await asyncio.gather(
-            self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
+        (responses, skews), unhealthy, lagging, overdue, letters = await asyncio.gather(
+            self._describe_brokers(request, ids, with_settings=with_lag),
             asyncio.gather(*(self._unhealthy_partitions(request, broker) for broker in (None, *ids))),
             self._lagging_groups(request, with_lag),
             self._overdue_transactions(request, cluster, with_lag),
             self._dead_letters(request, with_lag),
         )
+        groups, offsets_left_out, missed, notices = lagging
+        groups, clock_problems, clock_notices = blame_clocks(groups, skews)
         problems: list[tuple[str, str, str]] = []
         if cluster.controller is None:
             explanation = "no controller is elected: metadata changes and leader elections are unavailable"
@@ -93,7 +99,7 @@ class RestCluster:
         states = {(state.topic, state.partition): state for described in unhealthy for state in described}
         for (topic, partition), state in sorted(states.items()):
             problems += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
-        problems += _group_problems(groups)
+        problems += clock_problems + _group_problems(groups)
         problems += [(f"group {group}", codes.RECORDS_MISSED, missed_notice(count)) for group, count in missed.items()]
         problems += [(f"topic {it.topic}", codes.DEAD_LETTERS, describe_waiting(it)) for it in letters if it.waiting]
         problems += _retention_problems(groups, letters) + overdue
@@ -103,12 +109,23 @@ class RestCluster:
         document = {"healthy": not problems, "reasons": reasons, "counts": dict(counts)}
         if with_lag:
             document["lagging"] = _most_lagging(groups)
-        information = _slow_brokers(cluster, list(states.values())) if with_lag else []
+        information = []
+        if with_lag:
+            information += _slow_brokers(cluster, list(states.values())) + _differences(responses)
+            information += [_reason(*notice) for notice in clock_notices]
         information += [_reason(subject, codes.CONSUMER_LAG, text) for subject, text in notices[:MAX_NOTICES]]
         if information:
             document["notices"] = information
             document |= _left_out(notices=len(notices) - MAX_NOTICES)
         return json_response(document | _left_out(reasons=len(problems) - len(reasons), offsets=offsets_left_out))
+
+    async def _describe_brokers(
+        self, request: web.Request, ids: list[int], *, with_settings: bool
+    ) -> tuple[dict[int, b.DescribeBrokerResponse | FlyqError], list[ClockSkew]]:
+        started, message = stopwatch(), b.DescribeBrokerRequest(settings=with_settings)
+        responses = await self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, message, ids)
+        clocks = {broker: it.wall_ms for broker, it in responses.items() if not isinstance(it, FlyqError)}
+        return responses, clock_skews(clocks, unsure_ms=(stopwatch() - started) * 1000)
 
     async def _lagging_groups(self, request: web.Request, enabled: bool) -> LaggingGroups:
         return await self._groups.lagging(request) if enabled else LaggingGroups([], 0, {})
@@ -173,10 +190,10 @@ class RestCluster:
         return json_response({"cluster_id": cluster.cluster_id, "controller": cluster.controller, "brokers": rows})
 
     async def _history(self, request: web.Request, **sections: Any) -> _Histories:
-        since = 0
+        message = h.DescribeHistoryRequest(**sections)
         if "last" in request.query:
-            since = max(0, self._wall_ms() - 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS))
-        message = h.DescribeHistoryRequest(since, **sections)
+            message.last_ms = 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS)
+            message.since_ms = max(0, self._wall_ms() - message.last_ms)
         return await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
 
     async def history(self, request: web.Request) -> web.Response:
@@ -268,6 +285,17 @@ def _slow_brokers(cluster: c.DescribeClusterResponse, unhealthy: list[c.Partitio
         for broker in cluster.brokers
         for code, text in slow_broker_notices(broker, cluster.brokers, unhealthy)
     ]
+
+
+def _differences(responses: dict[int, b.DescribeBrokerResponse | FlyqError]) -> list[dict[str, str]]:
+    """Return the notices about settings that should be equal on all brokers."""
+    brokers = {broker: response for broker, response in responses.items() if not isinstance(response, FlyqError)}
+    notices = []
+    if found := setting_differences(brokers):
+        notices.append(_reason("settings of brokers", codes.SETTINGS_DIFFER, f"{found.observation}; {found.advice}"))
+    for issuer, problems in oauth_differences(brokers).items():
+        notices += [_reason(f"OAuth issuer {issuer}", codes.OAUTH_DIFFERS, problem) for problem in problems]
+    return notices
 
 
 def _notices(responses: dict[int, b.DescribeBrokerResponse | FlyqError]) -> list[tuple[str, str, str]]:

@@ -79,7 +79,7 @@ class Page {
   dispatch(path, response, handler) {
     if (response.error && !Array.isArray(response.error)) { this.setFailure(path, response.error.message); return; }
     const missing = response.unavailable_brokers;
-    this.setFailure(path, missing && `The data of ${plural(missing.length, "broker")} is missing. Broker ${missing[0].broker_id}: ${missing[0].reason}`);
+    this.setFailure(path, missing && `This page may be incomplete, because ${plural(missing.length, "broker")} did not report. Broker ${missing[0].broker_id}: ${missing[0].reason}`);
     handler(response);
   }
 
@@ -94,6 +94,9 @@ class Page {
     const total = problemCount(response.counts);
     problemBadge.hidden = !total;
     setChildren(problemBadge, String(total), h("span", { class: "unseen" }, " problems need attention"));
+    // The overview, which has a handler, lists this problem itself. Other pages show the lag that the clock inflates.
+    const clock = handler ? null : response.reasons?.find((reason) => reason.code === "clock");
+    this.setFailure(this.health, clock && `The lag in seconds may be wrong because of ${clock.what}: ${clock.reason}`);
     handler?.(response);
   }
 

@@ -10,9 +10,21 @@ from flyq.model.messages.core import Message
 
 
 class DescribeBrokerRequest(Message):
-    """Describes the receiving broker. With `metrics`, the response's payload has its metrics in Prometheus format."""
+    """Describes the receiving broker.
+
+    With `metrics`, the response's payload has its metrics in Prometheus format. With `settings`, the response has the
+    settings that should be equal on all brokers.
+    """
 
     metrics: bool = False
+    settings: bool = False
+
+
+class SettingInfo(Message):
+    """A setting's value in effect. `inherited` says that it is not configured, but remembered or another broker's."""
+
+    value: str
+    inherited: bool = False
 
 
 class LatencyInfo(Message):
@@ -100,6 +112,8 @@ class DescribeBrokerResponse(Message):
         notices: The problems that leave the broker healthy, because a client's input can cause them.
         disk_full: Whether the broker refuses records for lack of space.
         disk_reserve: The size of the reserve file, whose space deletions can use on a full disk.
+        settings: On request, the values in effect of the settings that should be equal on all brokers, by
+            `section.key`. It omits the `log` settings that the cluster's defaults override.
     """
 
     broker_id: int
@@ -135,3 +149,4 @@ class DescribeBrokerResponse(Message):
     disk_reserve: int = -1
     recent_fsync: LatencyInfo | None = None
     recent_loop_lag: LatencyInfo | None = None
+    settings: dict[str, SettingInfo] = field(default_factory=dict)

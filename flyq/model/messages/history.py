@@ -15,7 +15,8 @@ class DescribeHistoryRequest(Message):
 
     With `groups`, the broker also reports consumer lag in the partitions that it leads, which requires some log reads.
     So does `dead_letters`. Unless `only_groups` is empty, it selects the groups; brokers before 0.7 ignore it.
-    `group_partitions` adds the response's field of that name for the same groups.
+    `group_partitions` adds the response's field of that name for the same groups. Unless `last_ms` is 0, it replaces
+    `since_ms` with that long ago by the broker's own clock; brokers before 0.11 ignore it.
     """
 
     since_ms: Id = 0
@@ -25,6 +26,7 @@ class DescribeHistoryRequest(Message):
     dead_letters: bool = False
     only_groups: Groups = field(default_factory=list)
     group_partitions: bool = False
+    last_ms: Id = 0
 
 
 class SampleInfo(Message):

@@ -38,7 +38,7 @@ async def test_from_a_topic_to_its_writers(cluster: ProcessCluster, browser: Bro
     await browser.type("NIGHTLY")
     await browser.until(f"{ROWS}.length === 1")
     await cluster.nodes[3].kill()
-    await browser.until(f"document.body.innerText.includes('is missing. Broker 3') && {ROWS}.length === 1")
+    await browser.until(f"document.body.innerText.includes('did not report. Broker 3') && {ROWS}.length === 1")
     await browser.evaluate("document.querySelector('input[type=text]').focus()")
     await browser.type("typo")
     await browser.press("Enter")

@@ -334,7 +334,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} access attempts per second are rejected by {{ $labels.cluster }} ({{ $labels.reason }})"
-          description: "A client is misconfigured or attempting unauthorized access. The broker logs show its address."
+          description: "A client is misconfigured or attempting unauthorized access. The audit log shows the address of a refused login or request."
           runbook: docs/runbook.md#auth-failures
 
   - name: flyq-machines

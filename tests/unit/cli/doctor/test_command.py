@@ -16,6 +16,7 @@ from flyq.cli.doctor import cluster as doctor_cluster
 from flyq.cli.doctor.command import findings
 from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity
+from flyq.cli.doctor.lag import group_lag
 from flyq.cli.doctor.probes import Probe
 from flyq.model import reasons as codes
 from flyq.model.messages import broker as b
@@ -267,16 +268,16 @@ def test_groups_that_are_far_behind() -> None:
         PartitionLag(b"slow", "t", 0, 5, 1_000, 301.0), PartitionLag(b"slow", "t", 1, 5, 2_000, 7_200.0),
         PartitionLag(b"fine", "t", 0, 5, 9_000, 300.0), PartitionLag(b"unknown", "t", 0, 5, 9_000, None),
     ]  # fmt: skip
-    [finding] = doctor_cluster.group_lag(Facts(lagging=lagging))
+    [finding] = group_lag(Facts(lagging=lagging))
     assert (finding.severity, finding.code, finding.what) == (WARNING, codes.CONSUMER_LAG, "1 group")
     assert finding.seen == "slow is 2 h 0 m behind in t-1 (2,000 records)" and finding.advice
-    assert list(doctor_cluster.group_lag(Facts(lagging=lagging[2:]))) == []
+    assert list(group_lag(Facts(lagging=lagging[2:]))) == []
 
 
 def test_abandoned_groups_do_not_hide_late_ones() -> None:
     seconds = {b"abandoned-%d" % n: 90_000.0 for n in range(9)} | {b"failed": 400.0, b"running": 600.0}
     lagging = [PartitionLag(group, "t", 0, 5, 1, behind) for group, behind in seconds.items()]
-    [finding] = doctor_cluster.group_lag(Facts(lagging=lagging, groups=[GroupListing(b"running", members=1)]))
+    [finding] = group_lag(Facts(lagging=lagging, groups=[GroupListing(b"running", members=1)]))
     assert [part.split()[0] for part in finding.seen.split(", ")[:2]] == ["running", "failed"]
     assert finding.seen.endswith(" and 6 more")
 

@@ -11,6 +11,7 @@ from flyq.cli.doctor import probes
 from flyq.cli.doctor.command import findings
 from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.cli.doctor.finding import ERROR, INFO, WARNING, Finding
+from flyq.cli.doctor.permissions import not_permitted
 from flyq.cli.doctor.probes import Cause, Probe
 from flyq.client.cluster.bootstrap import Address
 from flyq.model import reasons as codes
@@ -137,3 +138,17 @@ def test_the_problems_of_hidden_topics_are_counted() -> None:
     assert hidden in [finding.seen for finding in findings(facts) if finding.severity == ERROR]
     facts.partitions = []
     assert "all replicas in sync" not in str(findings(facts))
+
+
+@pytest.mark.parametrize(
+    ("denial", "fails"),
+    [
+        ("User:cron may not read topic orders", False),
+        ("this token of User:cron may not describe_configs cluster flyq", False),
+        ("User:cron may not describe group billing", True),
+        ("wrong user or password", True),
+    ],
+)
+def test_only_a_check_that_needs_more_than_describe_is_skipped_without_a_problem(denial: str, fails: bool) -> None:
+    [finding] = not_permitted(Facts(denied={denial: {"a check"}}))
+    assert finding.is_problem == fails

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from flyq.cli.doctor import cluster, unread_records
+from flyq.cli.doctor import unread_records
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, WARNING
+from flyq.cli.doctor.lag import group_lag
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reports.lag_rows import PartitionLag
@@ -23,4 +24,4 @@ def test_lag_without_a_commit_is_a_warning_only_if_the_group_commits_elsewhere()
         facts = Facts(
             groups=[GroupListing(b"g", "stable", 1, offsets)], lagging=[PartitionLag(b"g", "t", 1, -1, lag, lag)]
         )
-        assert [it.severity for it in (*cluster.group_lag(facts), *unread_records.without_commit(facts))] == [severity]
+        assert [it.severity for it in (*group_lag(facts), *unread_records.without_commit(facts))] == [severity]

@@ -13,6 +13,7 @@ from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.cli.doctor import cluster, unread_records
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import INFO, WARNING
+from flyq.cli.doctor.lag import group_lag
 from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.persistent_map import PersistentMap
@@ -109,7 +110,7 @@ class Site:
             consumer_groups=[it for it in trends if not it.jobs],
             group_partitions=await self.lag.reports(rows, set()),
         )
-        found = [*cluster.group_lag(facts), *cluster.queues(facts), *unread_records.information(facts)]
+        found = [*group_lag(facts), *cluster.queues(facts), *unread_records.information(facts)]
         is_late = any(it.severity == WARNING or DATED_AHEAD in it.seen for it in found)
         assert facts.reported_lags()[b"g"].late == is_late  # the overview agrees
         return [(it.severity, it.seen) for it in found]

@@ -1,0 +1,80 @@
+"""Compares the settings that brokers report, for `flyq doctor` and the dashboard. No I/O.
+
+A setting is compared among the brokers that report it, so an older broker causes no difference.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from flyq.model.masking import mask
+from flyq.model.messages.broker import DescribeBrokerResponse, OAuthInfo, SettingInfo
+from flyq.model.reports.limits import abbreviate
+from flyq.model.setting_text import readable_value
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS, field_name
+
+_TOPIC_KEY_OF_DEFAULT = {f"log.{field_name(key)}": key for key in TOPIC_CONFIG_KEYS}
+"""The topic setting for which each `log` setting is a broker's default."""
+_MAX_VALUE_LENGTH = 200
+
+_BrokersByValue = dict[str, list[str]]
+
+
+class SettingDifferences(NamedTuple):
+    observation: str
+    advice: str
+
+
+def setting_differences(brokers: Mapping[int, DescribeBrokerResponse]) -> SettingDifferences | None:
+    """Describe the settings that should be equal on all brokers but are not, or return None."""
+    differing = _differing(
+        {
+            broker: {key: _text(key, setting) for key, setting in response.settings.items()}
+            for broker, response in brokers.items()
+        }
+    )
+    if not differing:
+        return None
+    observation = "; ".join(_describe(key, values) for key, values in differing.items())
+    advice = "unless a rolling change is in progress, give all brokers the same value, and restart those that change"
+    if topic_keys := [_TOPIC_KEY_OF_DEFAULT[key] for key in differing if key in _TOPIC_KEY_OF_DEFAULT]:
+        options = " ".join(f"-c {key}=VALUE" for key in topic_keys)
+        advice += f"; or override the log settings without a restart: `flyq admin configs alter --cluster {options}`"
+    return SettingDifferences(observation, advice)
+
+
+def oauth_differences(brokers: Mapping[int, DescribeBrokerResponse]) -> dict[str, list[str]]:
+    """Return the differences between the `[oauth]` sections of each issuer. The list is empty if there is none."""
+    by_issuer: dict[str, dict[int, OAuthInfo]] = {}
+    for broker, response in brokers.items():
+        for section in response.oauth:
+            by_issuer.setdefault(section.issuer, {})[broker] = section
+    return {issuer: list(_of_issuer(by_issuer[issuer], sorted(brokers))) for issuer in sorted(by_issuer)}
+
+
+def _of_issuer(sections: Mapping[int, OAuthInfo], brokers: list[int]) -> Iterator[str]:
+    if missing := [str(broker) for broker in brokers if broker not in sections]:
+        yield f"broker {abbreviate(missing)} has no section for it, and refuses its tokens"
+    for key, values in _differing({broker: section.digests for broker, section in sections.items()}).items():
+        yield f"{key} differs between {' and '.join(f'broker {abbreviate(ids)}' for ids in values.values())}"
+
+
+def _differing(settings: Mapping[int, Mapping[str, str]]) -> dict[str, _BrokersByValue]:
+    by_key: dict[str, _BrokersByValue] = {}
+    for broker in sorted(settings):
+        for key, value in settings[broker].items():
+            by_key.setdefault(key, {}).setdefault(value, []).append(str(broker))
+    return {key: values for key, values in by_key.items() if len(values) > 1}
+
+
+def _describe(key: str, values: _BrokersByValue) -> str:
+    first, *others = [f"{mask(text)[:_MAX_VALUE_LENGTH]} on broker {abbreviate(ids)}" for text, ids in values.items()]
+    return f"{key} is {first}, but {' and '.join(others)}"
+
+
+def _text(key: str, setting: SettingInfo) -> str:
+    text = readable_value(_TOPIC_KEY_OF_DEFAULT.get(key, key), setting.value)
+    if text is None or text.startswith("about"):  # rounded values could look equal
+        text = setting.value or "empty"
+    return f"not set ({text} is in effect)" if setting.inherited else text

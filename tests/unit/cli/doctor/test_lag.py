@@ -1,0 +1,73 @@
+"""The advice of `flyq doctor` for a late group depends on who reads its late partitions."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq.cli.doctor.facts import Facts
+from flyq.cli.doctor.lag import group_lag, reported_by_leaders
+from flyq.model.messages.history import GroupTrend
+from flyq.model.messages.offset import GroupListing
+from flyq.model.reports.lag_rows import PartitionLag
+
+
+def late(partition: int, group: bytes = b"g", seconds: float | None = 900.0) -> PartitionLag:
+    return PartitionLag(group, "t", partition, 5, 1_000, seconds)
+
+
+@pytest.mark.parametrize(
+    ("owners", "partitions", "advice"),
+    [
+        ({"t-0": b"a", "t-1": b"a"}, [0], "stuck or too slow"),
+        ({"t-0": b"a", "t-1": b"b"}, [0, 1], "stuck or too slow"),
+        ({"t-0": b"a", "t-1": b"a"}, [0, 1], "add consumers"),
+        ({"t-1": b"a"}, [0], "add consumers"),
+    ],
+)
+def test_a_running_group_needs_consumers_only_if_a_late_partition_lacks_its_own(
+    owners: dict[str, bytes], partitions: list[int], advice: str
+) -> None:
+    lagging = [*map(late, partitions), late(2, seconds=1.0)]
+    facts = Facts(groups=[GroupListing(b"g", members=2, partitions=3)], lagging=lagging, owners={b"g": owners})
+    [finding] = group_lag(facts)
+    assert advice in finding.advice and "delete" not in finding.advice
+    assert ("consumers" in finding.advice) == (advice == "add consumers")
+
+
+@pytest.mark.parametrize(
+    ("statuses", "has_committed", "advice"),
+    [({"t": "late"}, True, "stuck or too slow"), ({"t": "late"}, False, "delete"), ({}, True, "delete")],
+)
+def test_a_group_can_read_without_members(statuses: dict[str, str], has_committed: bool, advice: str) -> None:
+    facts = Facts(lagging=[late(0)], consumer_groups=[GroupTrend(b"g", 1, 1_000, 900_000, statuses=statuses)])
+    facts.recently_committed = {b"g"} if has_committed else set()
+    [finding] = group_lag(facts)
+    assert advice in finding.advice
+
+
+def test_different_advice_names_its_groups() -> None:
+    facts = Facts(
+        groups=[GroupListing(b"g", members=1, partitions=1)],
+        lagging=[late(0, b"abandoned"), late(0)],
+        owners={b"g": {"t-0": b"a"}},
+    )
+    [finding] = group_lag(facts)
+    first, second = finding.advice.split(". For abandoned: ")
+    assert first.startswith("For g: ") and "delete" not in first and "delete" in second
+
+
+@pytest.mark.parametrize(
+    ("lag_ms", "statuses", "expected"),
+    [(900_000, {}, ["g is 15 m 0 s behind"]), (1_000, {}, []), (900_000, {"t": "used-once"}, [])],
+)
+def test_leaders_judge_the_lag_in_a_topic_that_may_not_be_read(
+    lag_ms: int, statuses: dict[str, str], expected: list[str]
+) -> None:
+    facts = Facts(
+        groups=[GroupListing(b"g", partitions=1)],
+        lagging=[late(0, seconds=None)],
+        consumer_groups=[GroupTrend(b"g", 1, 1_000, lag_ms, statuses=statuses)],
+    )
+    assert list(reported_by_leaders(facts)) == []
+    facts.unreadable_topics = {"t"}
+    assert [finding.seen for finding in reported_by_leaders(facts)] == expected
