@@ -10,6 +10,7 @@ import pytest
 from flyq.cli.doctor.broker_loss import each_broker
 from flyq.cli.doctor.facts import collect
 from flyq.cli.doctor.finding import INFO, OK, Finding
+from flyq.cli.doctor.settings import differences
 from flyq.program.runtime import make_target
 from tests.support.clusters.cluster import ProcessCluster
 from tests.support.clusters.operations import round_trip
@@ -44,6 +45,8 @@ async def test_from_one_broker_to_three(tmp_path: Path) -> None:
             return [(it.severity, it.what) for it in await verdicts(cluster)] == [(OK, "loss of broker 1 or 2 or 3")]
 
         await cluster.until(survives, "doctor says that the cluster survives")
+        facts = await collect(make_target(str(cluster.directory / "client.toml"), None, None), metrics=False)
+        assert list(differences(facts)) == []
         await round_trip(client, b"before")
         await cluster.nodes[1].kill()
         await round_trip(client, b"after")
