@@ -77,12 +77,15 @@ class _UnsyncedJournal(Journal):
 
     @classmethod
     def open(cls, fs: FileSystem, path: str, check: HeaderCheck) -> tuple[Journal, list[Entry]]:
-        found = scan(fs.read_bytes(path), path)
+        data = fs.read_bytes(path)
+        found = scan(data, path)
         check(found.header, found.header.base_index + len(found.entries))
         end_term = found.entries[-1].term if found.entries else found.header.base_term
         journal = cls(fs, path, found.header, found.positions, end_term)
-        if found.end < journal.size:
+        if data[found.end :].strip(b"\0"):
             journal._truncate(found.end)
+        else:
+            journal._size = found.end  # truncating the zeros would sync the file
         return journal, found.entries
 
 
