@@ -9,6 +9,7 @@ from flyq.groups.unused import should_keep_unused_groups
 from flyq.metadata.commands import group_commands as g
 from flyq.metadata.commands.commands import DeleteTopic, SetFeatureLevel, encode_command
 from flyq.metadata.controller import group_draft
+from flyq.metadata.image.group_image import OffsetEntry, total_group_cost
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model import errors as e
 from flyq.model import limits
@@ -129,6 +130,23 @@ def test_configuration_precedes_and_outlasts_the_members():
     assert rig.expire(NOW + WEEK_MS) == [b"g"]
     assert rig.partition.groups[b"g"].configs == SETTINGS
     assert rig.expire(NOW + WEEK_MS + 1) == []
+
+
+def test_a_change_of_the_configuration_changes_the_size():
+    rig = Rig()
+    rig.join()
+    rig.do(g.SetGroup(1, b"g", SETTINGS, time_ms=NOW))
+    assert rig.partition.size == total_group_cost(b"g", rig.partition.groups[b"g"])
+
+
+def test_a_group_that_is_unused_from_its_start_is_not_stored_but_its_records_are():
+    rig = Rig()
+    draft = group_draft.PartitionDraft(rig.partition, rig.index + 1)
+    group, key = draft.group(b"g"), (rig.topic, 0)
+    group.write(key, OffsetEntry(5, 1, b"", NOW, b"", 0, 1, draft.next_offset))
+    group.delete_offset(key, NOW)
+    [record] = draft.record(rig.image)
+    assert (record.groups, len(record.written)) == ((), 2)
 
 
 def test_creating_a_group_needs_the_feature_level():

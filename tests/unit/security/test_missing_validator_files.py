@@ -16,3 +16,14 @@ def test_only_missing_files_are_reported_with_a_similar_name(tmp_path):
 def test_a_missing_directory_is_named_as_the_cause(tmp_path):
     (warning,) = missing_files(OsFileSystem(), str(tmp_path / "absent"), ["python:a"], 1)
     assert "validation.folder cannot be read (No such file or directory)" in warning
+
+
+def test_an_unset_folder_is_named_as_the_cause():
+    (warning,) = missing_files(OsFileSystem(), "", ["python:a"], 1)
+    assert "a.py, because validation.folder is not set;" in warning
+
+
+def test_only_a_file_of_the_right_kind_is_suggested(tmp_path):
+    (tmp_path / "orders").touch()
+    (warning,) = missing_files(OsFileSystem(), str(tmp_path), ["python:order"], 1)
+    assert warning.endswith("no file order.py; every write is refused until the brokers have that file")

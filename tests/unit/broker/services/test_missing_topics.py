@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -63,6 +64,12 @@ async def test_requests_share_a_barrier_only_if_it_began_after_they_arrived():
     follower = Follower()
     await asyncio.gather(*(follower.ask("absent") for _ in range(20)))
     assert follower.barriers == 2
+
+
+@pytest.mark.parametrize(("handler", "reply"), [(AsyncMock(return_value=Reply(1)), Reply(1)), (lambda _: None, None)])
+async def test_a_delayed_request_gets_whatever_its_handler_returns(handler, reply):
+    check = MissingTopicCheck(Follower(), handler, lambda names: names)
+    assert await check(SimpleNamespace(message=["new"])) == reply
 
 
 async def refused():

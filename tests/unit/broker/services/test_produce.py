@@ -24,6 +24,7 @@ from flyq.model.errors import (
 )
 from flyq.model.messages import core as m
 from flyq.model.request import Peer, ServiceRequest
+from flyq.net.client_activity import ClientActivity, SharedState
 from flyq.protocol import apis
 from flyq.protocol.request import Reply
 from flyq.records.builder import build_batch
@@ -80,6 +81,16 @@ async def test_acks_0_has_no_response_and_errors_are_dropped(partition: Any, pro
     partition.pending[0].set_exception(StorageFull("full"))
     assert await nothing is None  # an exception that was never retrieved would be reported here
     assert [acks for _, acks in partition.produced] == [0, 0]
+
+
+async def test_acks_0_counts_its_outcomes_for_the_client(partition: Any, handler: Any, make_request: Any) -> None:
+    data = batch(b"a")
+    message = m.ProduceRequest([m.ProducePartition(1, 0, len(data)), m.ProducePartition(2, 0, len(data))], 0)
+    request = make_request(apis.PRODUCE, message, data * 2)
+    request.peer.activity = activity = ClientActivity(("", "client", "host", "native", "", ""), SharedState())
+    handler.produce(request)
+    assert {topic_id: traffic.size for topic_id, traffic in activity.writes.items()} == {1: len(data)}
+    assert (activity.error, activity.error_topic) == ("UnknownTopicId", 2)
 
 
 async def test_acks_0_ends_when_the_last_append_is_done(partition: Any, make_partition: Any, produce: Any) -> None:

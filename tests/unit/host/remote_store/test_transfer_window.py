@@ -47,3 +47,23 @@ def test_a_transfer_that_hangs_has_a_deadline_and_does_not_slow_the_others():
     simulate(window, 200 * MIB, MIB, 64, 30)
     window.failed(hung, 30)
     assert hung.seconds == 30 and window.has_room(63 * MIB)
+
+
+def test_a_deadline_stops_growing_at_the_slowest_supported_rate():
+    window = TransferWindow(30)
+    hung = window.start(MIB, 0)
+    window.failed(hung, 1_000)
+    assert window.start(MIB, 1_000).seconds == MIB / (16 * KIB)
+
+
+def test_a_quick_failure_says_nothing_about_the_rate():
+    window = TransferWindow(30)
+    refused = window.start(MIB, 0)
+    window.failed(refused, 10)
+    assert window.has_room(7 * MIB)
+
+
+def test_a_quick_transfer_does_not_shrink_the_window():
+    window = TransferWindow(30)
+    window.succeeded(window.start(100 * KIB, 0), 1)
+    assert window.has_room(7 * MIB)

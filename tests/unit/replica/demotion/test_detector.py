@@ -16,6 +16,7 @@ from flyq.replica.demotion.delay_report import REPORT_SECONDS, DelayReport, Wait
 from flyq.replica.demotion.demoter import Demoter
 from flyq.replica.demotion.detector import SlowBroker, SlowBrokerDetector
 from flyq.replica.demotion.suspensions import Suspensions
+from flyq.replica.liveness.sessions import RETRY_SECONDS
 from tests.support.metadata.cluster import MetadataCluster
 
 IDS = (1, 2, 3)
@@ -340,3 +341,12 @@ def test_a_demoted_controller_hands_over_to_a_healthy_voter_at_intervals():
     cluster.fence(2)
     assert demoter.successor(cluster.image, [2], 0) is None
     assert [demoter.successor(cluster.image, [2, 3], now) for now in (0, 4, 5)] == [3, None, 3]
+
+
+def test_a_command_is_repeated_only_after_a_pause():
+    controller, slow = Controller(), {3: SlowBroker("disk", True)}
+    image, demoter = controller.cluster.image, controller.demoter
+    assert demoter.command(image, {}, 0) is None  # this starts no pause
+    assert isinstance(demoter.command(image, slow, 0), c.MarkSlow)
+    assert demoter.command(image, slow, RETRY_SECONDS / 2) is None
+    assert isinstance(demoter.command(image, slow, RETRY_SECONDS), c.MarkSlow)

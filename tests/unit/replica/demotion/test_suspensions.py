@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flyq.metadata.commands.commands import DemoteBroker
 from flyq.model.slow_broker import CANCELLED, INEFFECTIVE
-from flyq.replica.demotion.planned_stops import PlannedStops, awaited_brokers
+from flyq.replica.demotion.planned_stops import PlannedStops, awaited_brokers, partitions_needing
 from flyq.replica.demotion.suspensions import Suspensions
 from tests.support.metadata.cluster import MetadataCluster
 
@@ -62,3 +62,14 @@ def test_a_stop_waits_only_for_a_demoted_or_returned_broker_that_can_rejoin():
     cluster.set_disk_state(third)
     cluster.fence(third)
     assert not awaited()
+
+
+def test_a_broker_is_needed_only_in_an_incomplete_isr_that_cannot_spare_it():
+    cluster = MetadataCluster()
+    cluster.create("complete", min_insync_replicas="3")
+    for name, min_insync in (("tight", "2"), ("spare", "1")):
+        cluster.create(name, min_insync_replicas=min_insync)
+        cluster.set_isr([*cluster.state(name).isr[:2]], name)
+    tight = cluster.state("tight")
+    for broker in tight.replicas:
+        assert partitions_needing(cluster.image, broker) == ([tight] if broker in tight.isr else [])

@@ -19,6 +19,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.records import GroupsChanged
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
+from flyq.model.ids import START_MEMBER
 from flyq.model.messages.history import GroupTrend, JobCounts
 from flyq.model.messages.offset import GroupListing, ShareState
 from flyq.model.reports.lag_rows import LagTotal, PartitionLag
@@ -156,6 +157,50 @@ async def test_an_old_offset_without_a_record_does_not_age_the_next_record(site)
     assert site.metric("flyq_consumer_group_wait_seconds") == [20]
 
 
+async def test_a_marker_does_not_age_a_replayed_record(site):
+    site.partitions[0].has_transactions = True
+    site.commit("member", 0, 0)
+    site.skip_offset()
+    await site.wait(LATE_SAMPLES)
+    site.produce(ahead_ms=-HOUR)
+    await site.wait()
+    await site.lag.refresh()
+    assert site.metric("flyq_consumer_group_wait_seconds") == [20]
+
+
+@pytest.mark.parametrize(("has_transactions", "newer"), [(True, 0), (False, 1)])
+async def test_a_record_that_cannot_be_a_marker_waits_from_its_arrival(site, has_transactions, newer):
+    site.partitions[0].has_transactions = has_transactions
+    site.commit("member", 0, 0)
+    await site.wait()
+    site.produce(ahead_ms=-HOUR)
+    await site.wait(2)
+    site.produce(count=newer)
+    await site.lag.refresh()
+    assert site.metric("flyq_consumer_group_wait_seconds") == [40]
+
+
+@pytest.mark.parametrize(("committed", "log_start"), [(1, 0), (0, 1)])
+async def test_a_replayed_record_waits_from_its_own_arrival(site, committed, log_start):
+    site.produce()
+    await site.wait(LATE_SAMPLES)
+    site.partitions[0].log_start_offset = log_start
+    site.commit("member", committed, 0)
+    site.produce(ahead_ms=-HOUR)
+    await site.wait()
+    await site.lag.refresh()
+    assert site.metric("flyq_consumer_group_wait_seconds") == [20]
+
+
+async def test_a_record_that_cannot_be_read_has_no_wait(site, monkeypatch):
+    site.commit("member", 0, 0)
+    site.produce()
+    await site.wait(LATE_SAMPLES)
+    monkeypatch.setattr("flyq.broker.monitoring.groups.lag.MAX_READS", 0)
+    await site.lag.refresh()
+    assert await site.lag.reports(site.lag.rows, set()) == []
+
+
 async def test_a_job_within_the_tolerance_waits_for_its_delay(site):
     site.partitions[0].config = TopicConfig(share_delay_ms=HOUR)
     site.commit("queue", 0, 0)
@@ -203,6 +248,15 @@ async def test_a_new_group_that_does_not_gain_is_late_once_that_is_measured(site
     assert await site.severities() == [INFO]
 
 
+async def test_a_new_group_s_gain_counts_only_where_it_has_committed(site, history):
+    for offset in range(3):
+        site.commit("member", offset, owned=2)
+        site.produce(1, count=5)
+        await site.wait()
+    await site.lag.refresh()
+    assert site.metric("flyq_consumer_group_catching_up") == [1]
+
+
 async def test_a_new_queue_that_is_on_time_reports_its_wait(site):
     site.commit("queue", 0, 0)
     site.produce()
@@ -247,6 +301,84 @@ async def test_an_unread_partition_is_named_while_the_others_are_idle(site):
     site.produce(1)
     await site.wait(LATE_SAMPLES)
     assert await site.severities() == [INFO]
+
+
+@pytest.fixture
+async def unread(site):
+    """The group leaves out two partitions, which have each had a record for long."""
+    site.add_partitions(1)
+    site.commit("manual", 0)
+    await site.wait()
+    site.produce(1)
+    site.produce(2)
+    await site.wait(LATE_SAMPLES)
+
+
+async def test_unread_partitions_are_reported_only_for_the_selected_groups(site, unread):
+    assert [report.partition for report in await site.lag.reports([], {b"g"})] == [1, 2]
+    assert await site.lag.reports([], {b"other"}) == []
+
+
+async def test_the_reports_of_unread_partitions_are_limited(site, unread, monkeypatch):
+    monkeypatch.setattr("flyq.broker.monitoring.groups.unread_partitions.MAX_REPORTS", 1)
+    await site.wait()
+    assert len(await site.lag.reports([], set())) == 1
+
+
+async def test_an_unread_partition_is_named_only_while_an_overdue_record_remains(site, unread):
+    site.produce(1)
+    site.partitions[1].log_start_offset = 1
+    await site.wait()
+    assert [report.partition for report in await site.lag.reports([], set())] == [2]
+    await site.wait(LATE_SAMPLES)
+    assert [report.partition for report in await site.lag.reports([], set())] == [1, 2]
+
+
+async def test_a_partition_is_not_read_before_its_record_could_be_overdue(site):
+    site.commit("manual", 0)
+    await site.wait()
+    site.produce(1)
+    await site.wait(2)
+    assert site.partitions[1].reads == []
+
+
+async def test_a_group_that_is_rebalancing_leaves_out_no_partition(site, unread):
+    site.commit("member", 0)
+    site.group = replace(site.group, members=PersistentMap([(b"m", MemberState(b"m", 1, {}, ("orders",), 1, 1))]))
+    site._publish()
+    await site.wait()
+    assert await site.lag.reports([], set()) == []
+
+
+async def test_a_partition_that_cannot_be_read_is_not_named(site, unread, monkeypatch):
+    monkeypatch.setattr("flyq.broker.monitoring.groups.lag.MAX_READS", 0)
+    site.lag._timestamp_cache.clear()
+    await site.wait()
+    assert await site.lag.reports([], set()) == []
+
+
+async def test_no_record_is_unread_while_the_clock_is_before_the_group_s_start(site):
+    site.commit("manual", 0)
+    site.produce(1)
+    site.now -= HOUR
+    await site.wait()
+    assert await site.lag.reports([], set()) == []
+
+
+async def test_a_queue_without_workers_leaves_out_no_partition(site, unread):
+    site.group = replace(site.group, share=True)
+    site._publish()
+    await site.wait()
+    assert await site.lag.reports([], set()) == []
+
+
+async def test_a_group_that_has_never_committed_leaves_out_no_partition(site, unread):
+    site.commit("member", 0)
+    start = replace(site.group.offsets.get((1, 0)), member=START_MEMBER)
+    site.group = replace(site.group, offsets=PersistentMap([((1, 0), start)]))
+    site._publish()
+    await site.wait()
+    assert await site.lag.reports([], set()) == []
 
 
 async def test_dead_letters_that_wait_are_not_an_unread_partition(site):

@@ -44,3 +44,10 @@ def test_only_the_added_partitions_began_empty():
     arrivals = Arrivals({1: 1}, 0)
     list(arrivals.sample([], {1: 2}, 1_000))
     assert [arrivals.first_after((1, number), 0) for number in range(3)] == [None, 0, 0]
+
+
+def test_a_replica_that_opens_after_several_samples_began_empty_before_the_first():
+    arrivals = Arrivals({}, 0)
+    for now_ms in (1_000, 2_000):
+        list(arrivals.sample([], {1: 1}, now_ms))
+    assert arrivals.most_seconds((1, 0), 0, 100_000) == 100

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -15,19 +16,24 @@ from flyq.broker.monitoring.groups.lag import GroupLag
 from flyq.broker.monitoring.groups.lag_row import Lag
 from flyq.broker.monitoring.groups.metrics import GroupMetrics
 from flyq.broker.monitoring.groups.missed_records import ABANDONED_MS
+from flyq.groups.usage import RESTART_MS
 from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.records import GroupsChanged
-from flyq.model.errors import NotAvailable
+from flyq.model.errors import NotAvailable, NotLeader
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST
 from flyq.model.messages.history import DescribeHistoryResponse
-from flyq.model.names import group_text
+from flyq.model.names import SCHEDULES_PREFIX, group_text
+from flyq.model.queues.share_runs import Run, RunState, encode_runs
+from flyq.model.remote_log import RemoteObject
 from flyq.model.reports.group_reports import GroupReports, retention_fields
+from flyq.model.reports.lag_rules import Usage
 from flyq.model.request import Peer
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.storage.files.log_types import SegmentInfo
+from tests.support.brokers.fake_partition import FakePartition
 
 NOW = 1_000_000
 MEMBERS = PersistentMap([(b"m", MemberState(b"m", 1, {}, ("orders",), 1_000, 1_000))])
@@ -159,6 +165,65 @@ async def test_a_compacted_tail_is_no_lag(world: Any, lag: GroupLag, make_partit
     committed(world, a={(1, 0): 1})
     await lag.refresh()
     assert rows(lag) == [Lag(b"a", "orders", 0, 0, 0.0)]
+
+
+async def test_markers_are_no_lag_for_the_leader_s_trend(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    records(partition := make_partition(1, 0), NOW)
+    partition.append(bytes(hole_batch(1, 1, 1)))
+    partition.has_transactions = True
+    committed(world, a={(1, 0): 1})
+    assert await lag.lags_of_in_sync_replicas() == {(b"a", "orders", 0): 0}
+    partition.latest_offset = Mock(side_effect=NotLeader)
+    assert await lag.lags_of_in_sync_replicas() == {(b"a", "orders", 0): 1}
+
+
+async def test_trends_read_no_records_without_transactions(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    records(partition := make_partition(1, 0), NOW)
+    committed(world, a={(1, 0): 0})
+    assert await lag.lags_of_in_sync_replicas() == {(b"a", "orders", 0): 1}
+    assert partition.reads == []
+
+
+async def test_records_behind_an_open_transaction_have_an_age(
+    world: Any, lag: GroupLag, make_partition: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.add_topic("orders", 1, 1)
+    partition = make_partition(1, 0)
+    partition.append(bytes(hole_batch(0, 0, 1)))
+    records(partition, NOW - 3_000, NOW)
+    monkeypatch.setattr(type(partition), "last_stable_offset", 1)
+    committed(world, a={(1, 0): 0})
+    await lag.refresh()
+    assert rows(lag) == [Lag(b"a", "orders", 0, 2, 3.0)]
+
+
+async def test_the_limit_on_reads_does_not_lower_the_lag(
+    world: Any, lag: GroupLag, make_partition: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(group_lag, "MAX_READS", 1)
+    world.add_topic("orders", 1, 1)
+    partition = make_partition(1, 0)
+    partition.append(bytes(hole_batch(0, 0, 1)))
+    records(partition, NOW)
+    committed(world, a={(1, 0): 0})
+    await lag.refresh()
+    assert rows(lag) == [Lag(b"a", "orders", 0, 2, None)]
+
+
+@pytest.mark.parametrize(("reads", "is_remote", "age_seconds"), [(1, True, 9.0), (0, True, 4.0), (0, False, None)])
+async def test_a_record_that_is_not_read_has_the_age_of_its_remote_object(
+    world: Any, lag: GroupLag, make_partition: Any, monkeypatch: Any, reads: int, is_remote: bool, age_seconds: Any
+) -> None:
+    monkeypatch.setattr(group_lag, "MAX_READS", reads)
+    world.add_topic("orders", 1, 1)
+    records(partition := make_partition(1, 0), NOW - 9_000, NOW - 4_000)
+    stored = RemoteObject(0, 2, NOW - 4_000, NOW, 100, 10, 1)
+    partition.remote_log = SimpleNamespace(object_at=lambda offset: stored if is_remote else None)
+    committed(world, a={(1, 0): 0})
+    await lag.refresh()
+    assert rows(lag) == [Lag(b"a", "orders", 0, 2, age_seconds)]
 
 
 async def test_lag_below_the_log_start_counts_from_the_log_start(
@@ -410,3 +475,174 @@ async def test_lag_before_the_first_commit(
     committed(world, g={(1, 0): 5})
     await lag.prune()
     assert lag.starts.offsets_in((1, 0)) == {}
+
+
+@pytest.mark.parametrize(
+    ("topic", "group", "lags"),
+    [
+        (f"{SCHEDULES_PREFIX}jobs", f"{SCHEDULES_PREFIX}jobs", [0]),
+        (f"{SCHEDULES_PREFIX}jobs", "g", [1]),
+        ("g", "g", [1]),
+    ],
+)
+async def test_only_the_group_that_elects_a_scheduler_needs_no_record(
+    world: Any, lag: GroupLag, make_partition: Any, topic: str, group: str, lags: list[int]
+) -> None:
+    world.add_topic(topic, 1, 1)
+    partition = make_partition(1, 0, topic)
+    store_groups(world, {group: group_with({}, members=OWNER)})
+    await lag.measure_groups({group.encode()})
+    records(partition, NOW)
+    assert [row.records for row in (await lag.measure_groups({group.encode()}))[0]] == lags
+
+
+async def test_the_losses_of_other_groups_are_not_reported(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    records(partition := make_partition(1, 0), NOW, NOW)
+    committed(world, a={(1, 0): 0}, b={(1, 0): 0})
+    await remove_below(lag, partition, 2)
+    assert [report.group for report in await lag.reports([], {b"b"})] == [b"b"]
+
+
+async def test_an_abandoned_group_has_no_deleted_offsets(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    records(partition := make_partition(1, 0), *[NOW] * 5)
+    partition.log_start_offset = 5
+    committed(world, a={(1, 0): 1})
+    world.configure(wall_ms=lambda: NOW + ABANDONED_MS)
+    assert await reported(lag) == {}
+
+
+@pytest.mark.parametrize("is_queue", [False, True])
+async def test_retention_gives_no_notice_for_offsets_without_records(
+    world: Any, lag: GroupLag, make_partition: Any, is_queue: bool
+) -> None:
+    world.add_topic("orders", 1, 1)
+    partition = make_partition(1, 0, retention_bytes=100)
+    partition.append(bytes(hole_batch(0, 0, 1)))
+    partition.segments = [SegmentInfo(0, 1, 100, NOW, False)]
+    store_groups(world, {"g": group_with({(1, 0): 0}, share=is_queue)})
+    await lag.refresh()
+    assert [row.retention_ratio for row in lag.rows] == [0]
+
+
+async def test_a_replica_that_is_being_removed_has_no_assumed_start(
+    world: Any, lag: GroupLag, make_partition: Any
+) -> None:
+    world.add_topic("orders", 1, 1)
+    make_partition(1, 0)
+    world.partitions.local = Mock(side_effect=NotLeader)
+    store_groups(world, {"g": group_with({}, members=OWNER)})
+    await lag.refresh()
+    assert lag.rows == []
+
+
+@pytest.mark.parametrize(
+    ("usage", "emptied_ms", "may_restart"),
+    [(Usage.USED_ONCE, NOW, True), (Usage.USED_ONCE, NOW - RESTART_MS, False), (Usage.REPLACED, NOW, False)],
+)
+async def test_only_a_group_that_was_just_used_once_may_restart(
+    world: Any, lag: GroupLag, make_partition: Any, usage: Usage, emptied_ms: int, may_restart: bool
+) -> None:
+    world.add_topic("orders", 1, 1)
+    records(make_partition(1, 0), NOW)
+    store_groups(world, {"g": group_with({(1, 0): 0}, emptied_ms=emptied_ms)})
+    lag.usage.of = lambda *_: {1: usage}
+    await lag.refresh()
+    assert [row.may_restart for row in lag.rows] == [may_restart]
+
+
+async def test_a_cluster_without_groups_has_no_reports(world: Any, lag: GroupLag, make_partition: Any) -> None:
+    world.add_topic("orders", 1, 1)
+    records(make_partition(1, 0), NOW)
+    await lag.observe()
+    assert await lag.reports([], set()) == []
+
+
+# -- queues -----------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def queue_row(world: Any, lag: GroupLag, make_partition: Any) -> Any:
+    """Return the row of a queue with these `runs` of delivered jobs. Its two jobs are 80 s and 10 s old."""
+
+    async def measure(*runs: Run, **config: Any) -> Lag:
+        world.add_topic("orders", 1, 1)
+        records(make_partition(1, 0, **{"retention_ms": 100_000} | config), NOW - 80_000, NOW - 10_000)
+        offset, state = encode_runs(runs, runs[-1].end if runs else 0)
+        entry = OffsetEntry(offset, 1, b"", NOW, b"", 0, 1, 0, state)
+        store_groups(world, {"q": GroupState(offsets=PersistentMap([((1, 0), entry)]), share=True)})
+        await lag.refresh()
+        [row] = lag.rows
+        return row
+
+    return measure
+
+
+@pytest.mark.parametrize(
+    ("runs", "wait_seconds"),
+    [([], 80), ([Run(0, 1, 1, RunState.LOCKED)], 10), ([Run(0, 1, 1, due_ms=NOW - 30_000)], 30)],
+    ids=["undelivered", "running", "overdue retry"],
+)
+async def test_a_queue_waits_for_the_job_that_has_been_due_longest(
+    queue_row: Any, runs: list[Run], wait_seconds: int
+) -> None:
+    assert (await queue_row(*runs)).wait_seconds == wait_seconds
+
+
+@pytest.mark.parametrize(
+    ("oldest", "unscheduled_age", "unscheduled_ratio"),
+    [
+        (Run(0, 1, due_ms=NOW + 19_000), 10, 0.1),
+        (Run(0, 1, due_ms=NOW + 20_000), 10, 0.8),
+        (Run(0, 1, 1, due_ms=NOW + 19_000), 80, 0.8),
+    ],
+    ids=["scheduled in time", "scheduled too late", "retry"],
+)
+async def test_a_scheduled_job_is_exempt_from_the_retention_notice_if_it_is_due_in_time(
+    queue_row: Any, oldest: Run, unscheduled_age: int, unscheduled_ratio: float
+) -> None:
+    row = await queue_row(oldest)
+    assert row.retention_ratio == 0.8
+    assert (row.queue.unscheduled_age_seconds, row.queue.unscheduled_ratio) == (unscheduled_age, unscheduled_ratio)
+
+
+async def test_a_scheduled_job_does_not_exempt_an_older_running_one(queue_row: Any) -> None:
+    row = await queue_row(Run(0, 1, 1, RunState.LOCKED), Run(1, 2, due_ms=NOW + 1_000))
+    assert row.queue.unscheduled_ratio == 0.8
+
+
+async def test_a_ratio_below_the_notice_includes_scheduled_jobs(queue_row: Any) -> None:
+    row = await queue_row(Run(0, 1, due_ms=NOW + 1_000), retention_ms=200_000)
+    assert row.queue.unscheduled_ratio == 0.4
+
+
+async def test_a_scheduled_job_is_not_exempt_from_the_size_limit(queue_row: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr(FakePartition, "size_from", lambda self, offset: 90 if offset == 0 else 45)
+    row = await queue_row(Run(0, 1, due_ms=NOW + 1_000), retention_ms=-1, retention_bytes=100)
+    assert row.queue.unscheduled_ratio == 0.9
+
+
+async def test_a_queue_has_no_wait_if_its_leader_changes_during_the_measurement(
+    queue_row: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(FakePartition, "latest_offset", Mock(side_effect=[2, NotLeader, NotLeader]))
+    row = await queue_row(Run(0, 1, due_ms=NOW + 1_000))
+    assert (row.wait_seconds, row.queue.unscheduled_age_seconds, row.queue.unscheduled_ratio) == (None, None, 0.8)
+
+
+async def test_a_queue_without_a_stored_state_starts_at_its_offset(
+    world: Any, lag: GroupLag, make_partition: Any
+) -> None:
+    world.add_topic("orders", 1, 1)
+    records(make_partition(1, 0), NOW - 80_000, NOW - 10_000)
+    store_groups(world, {"q": group_with({(1, 0): 1}, share=True)})
+    await lag.refresh()
+    assert [(row.wait_seconds, row.queue.unscheduled_age_seconds) for row in lag.rows] == [(10, 10)]
+
+
+async def test_a_scheduled_job_of_unknown_age_is_not_exempt(queue_row: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(group_lag, "MAX_READS", 0)
+    monkeypatch.setattr(FakePartition, "size_from", lambda self, offset: 90)
+    row = await queue_row(Run(0, 2, due_ms=NOW + 1_000), retention_bytes=100)
+    assert (row.age_seconds, row.queue.unscheduled_ratio) == (None, 0.9)
