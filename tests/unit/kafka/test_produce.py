@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from flyq.kafka.broker import KafkaSettings
 from flyq.kafka.codec import decode, encode
@@ -17,13 +18,16 @@ from flyq.kafka.wire import Reader
 from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState, TopicState
 from flyq.model import errors as e
 from flyq.model.acks import ACKS_ALL, ACKS_LEADER
+from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.request import Peer
 from flyq.model.security import Acl, Operation, ResourceKind, SecurityView
 from flyq.net.client_activity import ClientActivity, SharedState
 from flyq.net.pending import PendingResult
-from flyq.records.header import TRANSACTIONAL
+from flyq.records.header import HEADER, TRANSACTIONAL, parse_header
 from flyq.replica.core.outputs import WriteOutcome
 from tests.support.kafka.batches import kafka_batch, sample
+
+pytestmark = pytest.mark.interpreted  # the compiled handler would refuse a fake broker
 
 ANN, ORDERS, LOG_START, OFFSET = "User:ann", 1, 3, 40
 PLAIN = kafka_batch(sample(2))
@@ -164,6 +168,11 @@ def test_an_invalid_write_is_not_submitted(client, options, code):
     assert client.broker.submitted.writes == []
 
 
+def test_a_batch_that_was_reduced_to_its_header_is_too_large(client):
+    header = HEADER.pack(*parse_header(PLAIN)._replace(batch_length=MAX_BATCH_BYTES))
+    assert client.code(header) == Code.MESSAGE_TOO_LARGE
+
+
 def test_a_refusal_does_not_reveal_whether_a_hidden_topic_exists(client):
     client.broker.allow_only()
     results = [client.send(PLAIN + PLAIN, topic=name) for name in ("orders", "absent")]
@@ -203,6 +212,11 @@ async def test_a_successful_write_gets_its_throttle_time(client):
     assert client.request(topic_with(PLAIN)).throttle_time_ms == 250
 
 
+def test_a_client_whose_activity_is_not_tracked_can_write(client):
+    client.session.peer.activity = None
+    assert client.code() == Code.NONE
+
+
 def test_a_successful_write_is_counted_for_its_client(client):
     client.send()
     assert (client.activity.writes[ORDERS].records, client.activity.writes[ORDERS].size) == (2, len(PLAIN))
@@ -221,6 +235,7 @@ def test_a_successful_write_is_counted_for_its_client(client):
         (e.InvalidBatch("no", {"timestamps": [0]}), 11, Code.INVALID_TIMESTAMP),
         (e.CorruptBatch("no"), 11, Code.INVALID_RECORD),
         (e.BrokerBusy("no"), 11, RETRY),
+        (e.BrokerBusy("no", {"kind": "transactional_id", "principal": ANN, "timestamps": [0]}), 11, RETRY),
     ],
 )
 def test_errors_get_the_codes_that_kafka_clients_act_on(client, error, version, code):
@@ -268,8 +283,18 @@ def test_an_unknown_producer_starts_elsewhere_only_with_the_retry_of_its_oldest_
     assert client.may_resume
 
 
-def test_a_batch_that_may_resume_gets_the_error_itself(client):
-    assert client.code(idempotent(0), error=e.UnknownProducer("no")) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+def test_a_refusal_in_an_earlier_leader_epoch_does_not_let_a_batch_resume(client):
+    client.send(idempotent(5), error=e.UnknownProducer("no"))
+    topic = client.broker.image.topics_by_id[ORDERS]
+    topic = replace(topic, partitions=(replace(topic.partitions[0], leader_epoch=6),))
+    client.broker.image = MetadataImage("c", topics_by_id={ORDERS: topic})
+    client.send(idempotent(5))
+    assert not client.may_resume
+
+
+@pytest.mark.parametrize("batch", [idempotent(0), PLAIN], ids=["may resume", "no producer"])
+def test_a_batch_that_a_retry_would_not_help_gets_the_error_itself(client, batch):
+    assert client.code(batch, error=e.UnknownProducer("no")) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
 
 
 def test_with_kip_890_a_retry_gets_the_error_instead_of_resuming(client):

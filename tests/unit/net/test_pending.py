@@ -10,6 +10,8 @@ import pytest
 from flyq.model.errors import StorageFull
 from flyq.net.pending import Listener, PendingResult
 
+pytestmark = pytest.mark.interpreted  # a compiled class cannot be subclassed
+
 
 class Results(Listener):
     def __init__(self):

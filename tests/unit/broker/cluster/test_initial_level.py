@@ -13,6 +13,7 @@ from flyq.metadata.image.image import BrokerState, MetadataImage, Roster
 from flyq.model import cbor
 from flyq.model.errors import NotAvailable, UnsupportedVersion
 from flyq.model.request import Reply
+from flyq.raft.interfaces import Applied
 from tests.support.metadata.cluster import MetadataCluster
 from tests.support.waiting import until
 
@@ -157,6 +158,15 @@ async def test_a_refused_level_is_proposed_again(found):
     founder.cluster.register(3, level=8)  # this broker learns of it only with the refusal
     await founder.level.start()
     assert founder.machine.image.feature_level == 8
+
+
+async def test_a_committed_level_needs_no_outcome(found):
+    founder = found(LEVEL, LEVEL)
+    founder.propose = AsyncMock(return_value=Applied(9, None))
+    founder.complete_the_cluster()
+    await founder.level.start()
+    await founder.withdrawal()
+    founder.propose.assert_awaited_once()
 
 
 @pytest.mark.parametrize("is_being_asked", [False, True])

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from flyq.broker.groups.commit_driver import CommitDriver
 from flyq.groups.commits import BUSY_LINGER_SECONDS
 from flyq.metadata.commands.commands import decode_command
-from flyq.metadata.commands.group_commands import Commit, CommittedOffset
+from flyq.metadata.commands.group_commands import Commit, CommittedOffset, KafkaCommit, KafkaOffset
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, NotAvailable, OutcomeUnknown
@@ -24,7 +25,7 @@ class Rig:
     """A driver whose clock stands still, and whose commands stay in flight until the test ends them."""
 
     def __init__(self):
-        self.clock = ManualClock()
+        self.clock = Mock(wraps=ManualClock())
         self.commands = []
         self._tasks = []
         self.driver = CommitDriver(self.clock, self._propose, self._spawn)
@@ -116,6 +117,23 @@ async def test_a_slow_command_delays_the_next_only_briefly(rig):
         while len(rig.proposed) < 2:
             await iterations()
     assert rig.proposed == [[b"a"], [b"b"]]
+
+
+async def test_waiting_commits_do_not_keep_the_event_loop_busy(rig):
+    rig.commit(b"a")
+    await iterations()
+    rig.commit(b"b")
+    await iterations(100)
+    assert rig.clock.monotonic.call_count < 100
+
+
+async def test_waiting_commits_do_not_delay_those_of_the_other_protocol(rig):
+    rig.commit(b"a")
+    await iterations()
+    rig.driver.commit(KafkaCommit(1, 1, b"k", b"kafka", None, -1, 5, [KafkaOffset(4, 0, 5)]), lambda _: None, 30)
+    rig.commit(b"b")
+    await iterations()
+    assert rig.proposed == [[b"a"], [b"kafka"]]
 
 
 async def test_a_refused_command_fails_each_of_its_commits(rig):

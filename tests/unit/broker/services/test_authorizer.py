@@ -385,6 +385,12 @@ def test_requests_for_another_broker_do_not_depend_on_token_scopes() -> None:
         send_request(OP.CREATE)
 
 
+def test_the_partitions_of_a_fetch_session_are_left_to_its_handler() -> None:
+    world, message = World(), m.FetchRequest([m.FetchPartition(SECRETS, 0)], session_id=7, session_epoch=1)
+    world.send_request(apis.FETCH, message)
+    assert [request.message for request in world.reached] == [message]
+
+
 def test_a_removed_acl_takes_effect_at_once() -> None:
     world = World(allow(OP.READ, KIND.TOPIC, "orders"))
     world.send_request(apis.FETCH, CASES[apis.FETCH].message)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -119,6 +120,12 @@ async def test_an_admitted_write_is_appended_before_the_call_returns(rig, produc
     kafka = rig.send(data, format=2)
     assert await codes(native) == [0] and isinstance(native, Reply) and await codes(kafka) == [0]
     assert rig.written() == [(producer[1], 0), (producer[1], 1)] and rig.calls == []
+
+
+async def test_a_transactional_append_is_not_deferred(rig, producer):
+    rig.partitions[0].produce = append = Mock(wraps=rig.partitions[0].produce)
+    assert await codes(rig.send(batch(producer))) == [0]
+    assert not append.call_args.kwargs["may_defer"]
 
 
 @pytest.mark.parametrize("flags", [CONTROL, COMMIT, CONTROL | COMMIT, HOLE, TIMESTAMP_LOG_APPEND])

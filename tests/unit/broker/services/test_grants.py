@@ -9,9 +9,10 @@ import pytest
 from flyq.broker.services.policies import grants as grants_module
 from flyq.broker.services.policies.grants import Grants
 from flyq.metadata.image.image import MetadataImage
+from flyq.model.messages.core import FetchResult
 from flyq.model.request import Peer
 from flyq.model.security import NO_SECURITY, Operation, SecurityView
-from flyq.security.authz.permissions import PRODUCE, on_cluster
+from flyq.security.authz.permissions import PRODUCE, on_cluster, per_partition
 
 ANN = Peer(principal="User:ann")
 ENFORCED = SecurityView(enabled=True, index=1)
@@ -52,6 +53,11 @@ def test_a_grant_is_for_one_transactional_id(grants, granted, other):
     grants.remember("produce", PRODUCE, ANN, write(1, transactional_id=granted))
     assert grants.cover("produce", ANN, write(1, transactional_id=granted))
     assert not grants.cover("produce", ANN, write(1, transactional_id=other))
+
+
+def test_a_permission_that_reads_no_field_of_the_request_is_remembered(grants):
+    grants.remember("fetch", per_partition(Operation.READ, FetchResult), ANN, write(1))
+    assert grants.cover("fetch", ANN, write(1))
 
 
 @pytest.mark.parametrize("permission", [on_cluster(Operation.ALTER), PRODUCE._replace(request_key="")])

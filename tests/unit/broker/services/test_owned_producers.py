@@ -16,6 +16,8 @@ from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL
 from flyq.model.request import Peer
 from flyq.model.security import SecurityView
 
+pytestmark = pytest.mark.interpreted  # compiled code would refuse the fake batch headers
+
 ANN, BOB = Peer(principal="User:ann"), Peer(principal="User:bob")
 OPEN = MetadataImage("c", feature_level=PRODUCER_OWNERS_LEVEL)
 SECURE = OPEN.with_security(1, SecurityView(enabled=True, secret=b"s" * 32, index=1))
@@ -58,7 +60,6 @@ def test_an_id_is_checked_again_under_new_metadata():
         producers.check(batches(id_of(ANN)), ANN, with_new_secret)
 
 
-@pytest.mark.interpreted
 def test_only_the_first_use_of_an_id_with_an_owner_costs_a_check(checks):
     producers = OwnedProducers()
     producers.check(batches(5), ANN, OPEN)
@@ -67,7 +68,6 @@ def test_only_the_first_use_of_an_id_with_an_owner_costs_a_check(checks):
     assert checks.call_count == 2
 
 
-@pytest.mark.interpreted
 def test_the_remembered_ids_are_limited(checks, monkeypatch):
     monkeypatch.setattr(owned_producers, "MAX_REMEMBERED_PRODUCERS", 2)
     OwnedProducers().check(batches(*(id_of(ANN, number) for number in (1, 2, 3, 1))), ANN, SECURE)

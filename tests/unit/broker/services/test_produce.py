@@ -7,21 +7,26 @@ import threading
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.writes import batch_rewriter
 from flyq.broker.services.writes.produce import ProduceHandler
+from flyq.broker.services.writes.produce_message import MessageWrites, check_sizes
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     FencedLeaderEpoch,
     InternalTopic,
     InvalidRequest,
+    NotAuthorized,
     NotLeader,
     RejectedByValidator,
     RequestTimedOut,
     StorageFull,
 )
+from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages import core as m
 from flyq.model.request import Peer, ServiceRequest
 from flyq.net.client_activity import ClientActivity, SharedState
@@ -30,10 +35,13 @@ from flyq.protocol.request import Reply
 from flyq.records.builder import build_batch
 from flyq.records.checks.record_check import INLINE_BYTES
 from flyq.records.formats.compression import codec_number
+from flyq.records.header import MAGIC_KAFKA
 from flyq.records.message import Message
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.security.validation.isolation import Isolation
 from flyq.security.validation.validators import RULES
+from flyq.storage.producers.resuming import ResumingBatches
+from tests.support.kafka.batches import kafka_batch, sample
 
 
 def batch(*values: bytes, key: bytes | None = None) -> bytearray:
@@ -125,6 +133,11 @@ async def test_acks_0_reports_the_wrong_leader_when_a_batch_needs_a_worker(
     with pytest.raises(error):
         await pending
     assert len(partitions[1 - refused].produced) == 1
+
+
+async def test_acks_0_drops_the_wrong_leader_if_the_broker_forwards(partition: Any, produce: Any) -> None:
+    partition.produce = Mock(side_effect=NotLeader("the leader has changed"))
+    assert produce(batch(b"a"), acks=0) is None
 
 
 async def test_a_partition_that_cannot_replicate_does_not_block_the_rewrites_of_others(
@@ -231,6 +244,64 @@ async def test_an_internal_error_fails_the_request(partition: Any, produce: Any)
         await future
 
 
+async def test_an_append_that_fails_at_once_counts_as_an_error(world: Any, partition: Any, produce: Any) -> None:
+    partition.produce = lambda *_, receiver, **__: receiver.complete(WriteOutcome(None, error=StorageFull("full")))
+    assert produce(batch(b"a")).message.partitions[0].error == StorageFull.code
+    assert world.counted("flyq_request_item_errors_total") == {("produce", str(StorageFull.code)): 1}
+    assert not world.counted("flyq_topic_received_records_total")
+
+
+async def test_a_denied_write_is_not_appended(world: Any, partition: Any, handler: Any, make_request: Any) -> None:
+    data = batch(b"a")
+    message = m.ProduceRequest([m.ProducePartition(1, 0, len(data))])
+    request = MessageWrites(make_request(apis.PRODUCE, message, data), world.logs)
+    request.writes[0].error = NotAuthorized("denied")
+    handler.submit(request)
+    assert (await request).message.partitions[0].error == NotAuthorized.code
+    assert partition.produced == []
+
+
+@pytest.mark.parametrize("resume", [False, True])
+async def test_a_producer_resumes_only_if_it_asks(
+    partition: Any, handler: Any, make_request: Any, resume: bool
+) -> None:
+    partition.produce, data = Mock(wraps=partition.produce), batch(b"a")
+    message = m.ProduceRequest([m.ProducePartition(1, 0, len(data), resume=resume)])
+    handler.produce(make_request(apis.PRODUCE, message, data))
+    _, batches, *_ = partition.produce.call_args.args
+    assert isinstance(batches, ResumingBatches) == resume
+
+
+@pytest.mark.parametrize(("stages", "may_defer"), [(None, True), (Mock(), False)], ids=["ordinary", "sampled"])
+async def test_a_sampled_append_is_not_deferred(partition: Any, handler: Any, stages: Any, may_defer: bool) -> None:
+    partition.produce, data = Mock(wraps=partition.produce), batch(b"a")
+    message = m.ProduceRequest([m.ProducePartition(1, 0, len(data))])
+    handler.produce(ServiceRequest(Peer(), message, memoryview(data), stages))
+    assert partition.produce.call_args.kwargs["may_defer"] == may_defer
+
+
+@pytest.mark.parametrize(("level", "activations"), [(KAFKA_LEVEL - 1, 1), (KAFKA_LEVEL, 0)])
+async def test_a_kafka_batch_waits_only_for_its_feature_level(
+    world: Any, partition: Any, make_request: Any, level: int, activations: int
+) -> None:
+    world.configure(image=lambda: MetadataImage("c", feature_level=level))
+    kafka_level, data = Mock(is_active=False, activate=AsyncMock()), kafka_batch(sample(1))
+    message = m.ProduceRequest([m.ProducePartition(1, 0, len(data))], format=MAGIC_KAFKA)
+    reply = ProduceHandler(world.logs, kafka_level, Mock()).produce(make_request(apis.PRODUCE, message, data))
+    if not isinstance(reply, Reply):
+        assert partition.produced == []
+        await reply
+    assert (kafka_level.activate.await_count, len(partition.produced)) == (activations, 1)
+
+
+async def test_a_queued_append_delays_only_its_own_partition(make_partition: Any, produce: Any) -> None:
+    make_partition(1, 0, validators="key-required")
+    make_partition(1, 1)
+    queued = produce(batch(b"a", key=b"k"))
+    assert isinstance(produce(batch(b"b"), ids=[(1, 1)]), Reply)
+    await queued
+
+
 async def test_internal_topics_are_not_written(make_partition: Any, produce: Any) -> None:
     own = make_partition(1, 0, topic="__consumer_offsets")
     assert produce(batch(b"a")).message.partitions[0].error == InternalTopic.code
@@ -239,6 +310,7 @@ async def test_internal_topics_are_not_written(make_partition: Any, produce: Any
 
 async def test_sizes_must_add_up(partition: Any, handler: Any, make_request: Any) -> None:
     request = m.ProduceRequest([m.ProducePartition(1, 0, 5), m.ProducePartition(1, 0, 5)])
+    check_sizes(request, memoryview(b"x" * 10))
     with pytest.raises(InvalidRequest, match="10 bytes"):
         handler.produce(make_request(apis.PRODUCE, request, b"x" * 11))
     assert handler.produce(make_request(apis.PRODUCE, m.ProduceRequest([]), b"")).message.partitions == []

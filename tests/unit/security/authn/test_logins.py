@@ -100,6 +100,11 @@ def test_a_login_ends_with_its_time(cluster: Cluster) -> None:
     assert end_reason(cluster, open_ones) == {"password", "certificate"}
 
 
+def test_a_login_s_expiry_is_known_in_advance(cluster: Cluster) -> None:
+    expiries = {kind.value: cluster.logins.expires_ms(session) for kind, session in sessions(cluster).items()}
+    assert expiries == {"password": cluster.wall_ms + 1000, "certificate": 1_893_456_000_000, "token": 0}
+
+
 def test_reducing_a_tokens_scopes_ends_its_sessions(cluster: Cluster) -> None:
     open_ones = sessions(cluster)
     token = cluster.view.tokens["ab" * 8]
