@@ -232,12 +232,7 @@ class Broker:
                 config.storage.secondary_index_bytes_per_second, config.storage.secondary_index_memory
             ),
             scrubbing=ScrubSettings(config.storage.scrub_interval_ms, config.storage.scrub_bytes_per_second),
-            replication=Limits(
-                # A partition's append queue is larger than the request memory budget, so that clients are paused before
-                # the queue fills. A full queue rejects writes, which can lose or reorder them.
-                queued_bytes=max(Limits().queued_bytes, 2 * config.limits.connection_byte_budget),
-                catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
-            ),
+            replication=_replication_limits(config),
             certificates=partial(_certificates, self._peer_check, self._tls_by_files.values()),
             address_warnings=self._binding.warnings,
             # `reachable`: clients on other machines can connect.
@@ -366,6 +361,15 @@ def _warn_of_journal(fs: FileSystem, data_dir: str) -> None:
                 "`flyq log replay %s` before a rollback or before reading or copying segments",
                 data_dir,
             )
+
+
+def _replication_limits(config: BrokerConfig) -> Limits:
+    return Limits(
+        # A partition's append queue is larger than the request memory budget, so that clients are paused before the
+        # queue fills. A full queue rejects writes, which can lose or reorder them.
+        queued_bytes=max(Limits().queued_bytes, 2 * config.limits.connection_byte_budget),
+        catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
+    )
 
 
 def _provider(name: str, section: OAuthSection) -> Provider:
