@@ -84,6 +84,7 @@ async def test_keys_of_another_hash_cause_a_warning_from_one_sample(rig, monkeyp
     monkeypatch.setattr(key_hashes.KeyHashWarnings, "_sample", lambda *args: samples.append(1) or sample(*args))
     monkeypatch.setattr(key_hashes, "WRITE_SAMPLE", key_hashes.WRITE_SAMPLE._replace(seconds=30))
     assert "warning" not in (await post(rig, {"key": "c1", "value": None, "partition": zlib.crc32(b"c1") % 3}))[1]
+    assert "warning" not in (await post(rig, {"value": "keyless"}))[1]
     for _ in range(3):
         status, body = await post(rig, {"key": "c1", "value": None})
         assert status == 200 and "partitioner=kafka-crc32" in body["warning"]

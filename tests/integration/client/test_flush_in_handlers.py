@@ -4,7 +4,7 @@ import asyncio
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from types import SimpleNamespace
 
 import pytest
@@ -12,9 +12,8 @@ import pytest
 import flyq
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.call_origins import with_origin
-from flyq.client.producer.failed_records import _MAX_UNOWNED_FAILURES, FailedRecords
-from flyq.client.producer.origins import current_origin, current_owner
-from flyq.errors import DeliveryFailed, UnknownTopic
+from flyq.client.producer.origins import current_origin
+from flyq.errors import DeliveryFailed
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.waiting import until
 
@@ -155,74 +154,6 @@ def test_a_failure_without_an_owner_is_not_raised_to_a_later_call(address, runne
         with runner(client) as source:
             source.run(handle, concurrency=1, dead_letter_topic="out")
     assert counts == [1, 0]
-
-
-@pytest.fixture
-def failed(monkeypatch):
-    monkeypatch.setattr("flyq.client.producer.origins.Origin.is_needed", False)
-    return FailedRecords(raise_errors=True)
-
-
-def fail(failed):
-    failed.add(1, UnknownTopic("missing"), current_origin())
-
-
-def flush(failed):
-    try:
-        with failed.raising(current_owner()):
-            pass
-    except DeliveryFailed as error:
-        return error.details["records"]
-    return 0
-
-
-async def in_handler(function):
-    async def make(call, series):
-        return function()
-
-    return await with_origin(make)(Call(SimpleNamespace(topic="in", partition=0, offset=0), 1, 1, started=0.0))
-
-
-async def test_jobs_that_flush_in_a_pool_get_only_their_own_failures(failed):
-    def handle():
-        refused, stored = Context(), Context()
-        refused.run(fail, failed)
-        return [job.run(flush, failed) for job in (refused, stored, refused)]
-
-    assert await in_handler(handle) == [1, 0, 0]
-
-
-async def test_a_failure_that_a_pool_has_caught_comes_with_advice(failed):
-    def handle():
-        job = Context()
-        job.run(fail, failed)
-        job.run(flush, failed)
-        with pytest.raises(DeliveryFailed, match=r"producer arg.*copy_context"), failed.raising(current_owner()):
-            pass
-        fail(failed)
-        with pytest.raises(DeliveryFailed, match=r"missing$"), failed.raising(current_owner()):
-            pass
-
-    await in_handler(handle)
-
-
-async def test_a_task_that_outlives_its_handler_may_send_for_any_other(failed):
-    def handle():
-        sender.run(fail, failed)
-        return Context().run(flush, failed), flush(failed), flush(failed)
-
-    sender = await in_handler(copy_context)
-    assert await in_handler(handle) == (1, 1, 0)
-
-
-async def test_a_long_call_raises_after_more_failures_than_are_kept(failed):
-    def handle():
-        for _ in range(_MAX_UNOWNED_FAILURES + 1):
-            Context().run(fail, failed)
-        Context().run(flush, failed)
-        return flush(failed), flush(failed)
-
-    assert await in_handler(handle) == (_MAX_UNOWNED_FAILURES, 0)
 
 
 async def test_undelivered_output_does_not_keep_its_input_in_memory(monkeypatch):

@@ -17,6 +17,8 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+import click
+
 _SWITCH = "__guard_switch__"
 _Definition = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -40,6 +42,8 @@ class Guard(NamedTuple):
             found = functools.reduce(lambda owner, name: vars(owner)[name], self.name.split("."), self.module)
         except (ModuleNotFoundError, KeyError):
             found = None
+        if isinstance(found, click.Command):
+            found = found.callback
         function = inspect.unwrap(found.fget if isinstance(found, property) else found)
         if not inspect.isfunction(function) or function.__module__ != self.module.__name__:
             raise LookupError(f"{self} does not exist; correct tests/runners/guards/guards.toml")

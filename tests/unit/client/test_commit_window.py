@@ -48,3 +48,22 @@ def test_latency_does_not_keep_the_window_closed(latency):
     window.size = 1
     settle(window, 10**6, latency)
     assert window.size > 500
+
+
+def test_a_small_limit_applies_from_the_start():
+    assert CommitWindow(4).size == 4
+
+
+def test_a_slow_confirmation_never_opens_the_window():
+    window = CommitWindow(20_000)
+    initial = window.size
+    window.confirmed(2 * initial, 1.1)
+    assert window.size == initial
+
+
+@pytest.mark.parametrize(("latency", "target"), [(0.01, 1.0), (1.2, 2.4), (10.0, 3.0)])
+def test_a_slow_single_attempt_raises_the_target_to_twice_its_time_within_a_limit(latency, target):
+    window = CommitWindow(20_000)
+    window.size = 1
+    window.confirmed(1, latency)
+    assert settle(window, 300, 0.0) == pytest.approx(target, abs=0.05)

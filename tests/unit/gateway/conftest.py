@@ -11,6 +11,7 @@ from flyq.broker.monitoring.health import HealthFacts
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts
 from flyq.model.messages import core as m
+from flyq.model.plugin_status import PluginStatus
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.apis import API_VERSIONS, METADATA, api_ranges
 from flyq.protocol.request import Reply, Request
@@ -33,6 +34,7 @@ class GatewayServer:
         self.facts = HealthFacts(started=True, leader=1)
         self.metrics = Metrics()
         self.counts = GatewayCounts(limit=20)
+        self.partitioners: dict[str, PluginStatus] = {}
         self.registry = ConnectionRegistry(self.handle)
         self.gateway = Gateway(
             self.registry,
@@ -41,6 +43,7 @@ class GatewayServer:
             names=["broker-1.example"],
             counts=self.counts,
             request_timeout=0.3,
+            partitioners=self.partitioners,
         )
         self.respond: Callable[[Request], Reply] | None = None
 

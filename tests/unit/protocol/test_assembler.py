@@ -165,3 +165,14 @@ def test_a_client_refuses_a_damaged_or_oversized_frame(size: int) -> None:
         assembler = ResponseAssembler(memoryview(bytearray(RECEIVE_BUFFER)), max_metadata=KIB, max_payload=limit)
         with pytest.raises(error):
             feed(assembler, Mock(), data, [KIB])
+
+
+@pytest.mark.parametrize(
+    ("shared", "payload", "has_own_buffer"),
+    [(RECEIVE_BUFFER, KIB, False), (RECEIVE_BUFFER, 20 * KIB, True), (KIB, KIB, True)],
+)
+def test_a_client_reads_only_a_large_frame_into_its_own_buffer(shared: int, payload: int, has_own_buffer: bool) -> None:
+    buffer = bytearray(shared)
+    assembler = ResponseAssembler(memoryview(buffer), max_metadata=KIB, max_payload=MIB)
+    assert feed(assembler, Mock(), frame_bytes(b"", bytes(payload))[:100], [100]) == [] and not assembler.is_idle
+    assert (assembler.get_buffer().obj is not buffer) == has_own_buffer

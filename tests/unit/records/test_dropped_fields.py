@@ -2,14 +2,17 @@
 
 from collections.abc import Sequence
 from dataclasses import make_dataclass
+from types import SimpleNamespace
 from typing import Annotated, Any, Literal
 
 import pydantic
 import pytest
-from pydantic import BaseModel, Field, RootModel, SerializeAsAny, create_model
+from pydantic import BaseModel, Discriminator, Field, RootModel, SerializeAsAny, Tag, create_model
+from pydantic_core import core_schema
 from typing_extensions import TypedDict
 
 from flyq import codecs
+from flyq.records.dropped_fields import DroppedFields
 
 
 @pytest.fixture
@@ -36,7 +39,12 @@ DROPPING = {
     "deprecated": lambda base, value: holder(base, value, deprecated=True),
     "root": lambda base, value: (RootModel[list[base]], RootModel[list[base]]([value])),
     "dataclass": lambda base, value: holder(row := make_dataclass("Row", [("event", base)]), row(value)),
-    "typed dict": lambda base, value: holder(TypedDict("Row", {"event": base}), {"event": value}),
+    "slots": lambda base, value: holder(row := make_dataclass("Row", [("event", base)], slots=True), row(value)),
+    "typed dict": lambda base, value: holder(TypedDict("Row", {"n": int, "event": base}), {"n": 1, "event": value}),
+    "labelled union": lambda base, value: holder(Annotated[base, Tag("event")] | Annotated[int, Tag("n")], value),
+    "tagged union": lambda base, value: holder(
+        Annotated[base, Tag("event")] | Annotated[int, Tag("n")], value, discriminator=Discriminator(lambda _: "event")
+    ),
 }
 KEEPING = {
     "union": lambda base, value: (base | type(value), value),
@@ -95,3 +103,63 @@ def test_without_a_model_each_value_has_its_own_class(classes, caplog):
     for annotation, value, cause in [(float, float("nan"), "NaN"), (pydantic.SecretStr, "s", "secret")]:
         with pytest.raises(ValueError, match=cause):
             codecs.json().encode(holder(annotation, value)[1])
+
+
+def test_a_subclass_is_noticed_after_values_of_the_declared_class(classes, caplog):
+    codec = codecs.json(classes[0])
+    for kind in classes:
+        codec.encode(kind())
+    assert "leaves out cents" in caplog.text
+
+
+def test_the_subclass_of_a_dataclass(caplog):
+    row = make_dataclass("Row", [("id", int)])
+    model, value = holder(row, make_dataclass("PricedRow", [("cents", int)], bases=(row,))(1, 1250))
+    codecs.json(model).encode(value)
+    assert "PricedRow as its declared class Row, and so leaves out cents;" in caplog.text
+
+
+def test_a_union_may_also_have_a_collection_without_classes(classes, caplog):
+    model, value = holder(classes[0] | list[int], [1])
+    assert codecs.json(model).encode(value) == b'{"item":[1]}' and not caplog.messages
+
+
+# These forms of schema come from custom types, or from only some versions of pydantic.
+def model_of(kind, **settings):
+    return core_schema.model_schema(kind, core_schema.any_schema(), **settings)
+
+
+def check(schema, *values):
+    dropped = DroppedFields(SimpleNamespace(core_schema=schema))
+    for value in values:
+        dropped.check(value)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"config": {"polymorphic_serialization": True}},
+        {"serialization": core_schema.wrap_serializer_function_ser_schema(print, schema=core_schema.any_schema())},
+    ],
+    ids=["polymorphic", "wrapped as any"],
+)
+def test_no_warning_for_a_schema_that_encodes_each_value_as_its_own_class(classes, caplog, settings):
+    check(model_of(classes[0], **settings), classes[1]())
+    assert not caplog.messages
+
+
+def test_a_union_that_contains_itself(classes, caplog):
+    tree = core_schema.definition_reference_schema("Tree")
+    union = core_schema.union_schema([model_of(classes[0]), core_schema.list_schema(tree), tree], ref="Tree")
+    check(core_schema.definitions_schema(tree, [union]), [[classes[1]()]])
+    assert len(caplog.messages) == 1 and "leaves out cents" in caplog.text
+
+
+def test_a_tag_that_stands_for_another(classes, caplog):
+    check(core_schema.tagged_union_schema({"event": model_of(classes[0]), "alias": "event"}, "kind"), classes[1]())
+    assert len(caplog.messages) == 1 and "leaves out cents" in caplog.text
+
+
+def test_a_schema_that_cannot_be_read_is_reported_once(caplog):
+    check({}, 1, 2)
+    assert caplog.messages == ["a codec cannot check whether it leaves out the fields of subclasses"]

@@ -156,3 +156,13 @@ def test_partitions_take_turns_and_revoked_ones_go_first() -> None:
     assert [list(commit(outputs, size=20).offsets) for _ in range(4)] == [[a], [b], [c], [a]]
     c.revoke()
     assert list(commit(outputs, sends=3).offsets.items()) == [(c, OffsetAndMetadata(5, "", 0))]
+
+
+def test_a_transaction_that_ends_with_a_batch_commits_all_of_its_records() -> None:
+    run = Run()
+    tracker = run.poll(range(4))
+    run.outputs.add(tracker, RecordOutput(0, 0, (("out", None, None, None, None, 0),), 10, batch_end=2))
+    for offset in range(3):
+        tracker.finished(offset, 0)
+    run.finish(tracker, 3)
+    assert run.take(size=10) == ([0], OffsetAndMetadata(3, "", 0))

@@ -23,13 +23,14 @@ from flyq.model.errors import (
     NotLeader,
     RecordTooLarge,
     RejectedByValidator,
+    UnknownPartition,
     UsageError,
 )
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
 from flyq.records.builder import check_timestamp
 from flyq.records.formats.compression import codec_number
 from flyq.records.reader import read_records
-from tests.support.clients.accumulator import machine, put, topic
+from tests.support.clients.accumulator import Rig, machine, put, topic
 
 INF = float("inf")
 
@@ -590,3 +591,64 @@ def test_a_burst_of_unequal_values_keeps_its_order_and_the_batch_size(step: int)
     assert [value for batch, start, length in spans for value in values([batch])[start : start + length]] == sent
     assert len({span.batch.partition for span in spans}) == 6
     assert all(len(batch.sealed) <= batch.size <= 100_000 for batch in acc.unfinished())
+
+
+def queued(count: int) -> tuple[Rig, list[Batch]]:
+    rig = Rig(sequencer=None)
+    return rig, rig.put(*[b"v"] * count)
+
+
+def request(rig: Rig) -> list[Batch]:
+    return rig.acc.take(rig.queue, 10**5, 0.0)
+
+
+def test_without_idempotence_a_request_has_any_number_of_batches() -> None:
+    rig, batches = queued(8)
+    assert request(rig) == batches
+
+
+def test_a_batch_that_is_sent_alone_joins_neither_neighbour() -> None:
+    rig, batches = queued(3)
+    batches[1].send_alone = True
+    for batch in batches:
+        assert request(rig) == [batch]
+        rig.acc.succeeded(rig.queue, 0)
+
+
+def test_only_the_first_batch_of_a_request_is_compressed_on_the_loop() -> None:
+    rig, batches = queued(3)
+    rig.acc.queue_for_compression = lambda batch: None
+    batches[1].compressed = True
+    assert request(rig) == batches[:2]
+
+
+def test_a_first_batch_is_sent_although_the_bound_of_its_size_exceeds_the_limit() -> None:
+    rig, batches = queued(1)
+    batches[0].size = MAX_BATCH_BYTES + 1
+    assert request(rig) == batches
+
+
+def test_the_open_batch_keeps_filling_while_a_full_one_is_sent() -> None:
+    rig = Rig(sequencer=None, linger=1.0)
+    full, filling = rig.put(b"a", b"b")
+    assert request(rig) == [full] and rig.queue.open is filling
+
+
+def test_known_append_times_replace_the_timestamps() -> None:
+    rig, batches = queued(2)
+    request(rig)
+    rig.acc.succeeded(rig.queue, 0, append_times=[-1, 77])
+    assert [batch.metadata(0).timestamp for batch in batches] == [1, 77]
+
+
+def test_no_batch_has_an_offset_if_the_first_has_none() -> None:
+    rig, batches = queued(2)
+    request(rig)
+    rig.acc.succeeded(rig.queue, -1)
+    assert [batch.metadata(0).offset for batch in batches] == [-1, -1]
+
+
+def test_an_error_that_is_not_about_one_batch_fails_all_of_the_request() -> None:
+    rig, batches = queued(2)
+    request(rig)
+    assert rig.fail(UnknownPartition()) == batches

@@ -6,10 +6,10 @@ from random import Random
 import pytest
 
 from flyq.client.producer.batch import Delivery
-from flyq.client.producer.sequences import Identity, Sequencer, TransactionSequencer
+from flyq.client.producer.sequences import Identity, Sequencer, TransactionSequencer, looks_like_retry
 from flyq.model import errors as e
 from flyq.model.plugin_status import FAILURE
-from flyq.model.refusals import OTHERS, message_without_position, refused_records
+from flyq.model.refusals import OTHERS, message_without_position, refused_records, rejected
 from flyq.records.checks.validation import check_produced
 from flyq.records.formats.compression import codec_number
 from flyq.records.header import iter_headers
@@ -164,6 +164,16 @@ def test_a_transaction_resends_nothing():
     assert partition.finish() == "xxx" and partition.sent_records == 3
 
 
+def test_a_sequence_error_is_the_error_of_a_transaction():
+    sequencer = TransactionSequencer()
+    sequencer.begin(Identity(7, 0))
+    partition = Partition(sequencer=sequencer)
+    partition.send(".")
+    partition.request()
+    partition.acc.failed(partition.queue, e.FencedProducer(), unknown=False, now=0.0)
+    assert isinstance(partition.deliveries[0].exception(), e.FencedProducer)
+
+
 def test_positions_are_not_applied_to_the_batch_behind_an_expired_one():
     partition = Partition(delivery_timeout=10.0)
     partition.send("x.")
@@ -176,8 +186,40 @@ def test_positions_are_not_applied_to_the_batch_behind_an_expired_one():
     assert partition.finish() == "??.."
 
 
-def lose_two_batches(first, second, *, are_written=False):
+def test_the_positions_of_missing_keys_are_not_applied_until_their_batch_is_sent_alone():
     partition = Partition()
+    partition.send("..")
+    partition.queue.close_batch()
+    partition.send("x.x")
+    refusal = e.KeyRequired("no key", {"records": [0, 2]})
+    partition.request()
+    assert partition.acc.failed(partition.queue, refusal, unknown=False, now=partition.now) == []
+    partition.respond(partition.request())
+    partition.request()
+    partition.acc.failed(partition.queue, refusal, unknown=False, now=partition.now)
+    assert partition.finish() == "..?.?"
+
+
+def test_a_refusal_with_an_unknown_outcome_resends_nothing():
+    partition = Partition()
+    partition.send(".x.")
+    partition.request()
+    partition.acc.failed(partition.queue, rejected("rule", "t", 1, "is wrong"), unknown=True, now=partition.now)
+    assert partition.finish() == "xxx" and partition.sent_records == 3
+
+
+def test_the_refusal_of_an_expired_batch_is_ignored():
+    partition = Partition(delivery_timeout=10.0)
+    partition.send("x.")
+    data = partition.request()
+    partition.acc.expire(10.5)
+    partition.respond(data)
+    partition.send(".")
+    assert partition.finish() == "??."
+
+
+def lose_two_batches(first, second, *, are_written=False, **settings):
+    partition = Partition(**settings)
     partition.send(first)
     partition.queue.close_batch()
     partition.send(second)
@@ -211,6 +253,55 @@ def test_an_old_duplicate_does_not_acknowledge_the_batch_that_reuses_its_sequenc
     partition.request()
     partition.acc.failed(partition.queue, e.DuplicateSequence(), unknown=False, now=partition.now)
     assert partition.finish() == "?x"
+    assert isinstance(partition.deliveries[0].exception(), e.DeliveryUnknown)
+
+
+def test_a_producer_without_idempotence_resends_the_valid_records_after_a_lost_refusal():
+    assert lose_two_batches(".x", ".", sequencer=None).finish() == ".x."
+
+
+def test_a_stored_part_shows_that_the_batches_behind_it_were_not_written():
+    partition = lose_two_batches(".x", "x.")
+    assert partition.finish() == ".xx."
+    assert [partition.deliveries[n].exception().details.get("outcome") for n in (1, 2)] == ["unknown", None]
+
+
+def test_a_batch_is_not_taken_for_the_retry_of_a_part_whose_response_was_lost():
+    partition = lose_two_batches("xxx", "..", naming="first")
+    for _ in ("both batches", "the first alone"):
+        partition.respond(partition.request())
+    partition.validates = False
+    partition.lose(partition.request())
+    partition.validates = True
+    assert partition.finish() == "xxx??"
+
+
+def test_a_part_that_was_only_refused_leaves_its_count_to_the_next_batch():
+    assert lose_two_batches("xx", ".", naming="first").finish() == "xx."
+
+
+def test_a_batch_that_was_never_sent_is_not_divided():
+    partition = lose_two_batches("xx", "")
+    partition.send("..")
+    assert partition.finish() == "xx.." and len(partition.batches) == 1
+
+
+def test_the_batches_behind_a_part_in_flight_wait_for_its_outcome():
+    partition = lose_two_batches(".x", "..")
+    for _ in ("both batches", "the first alone"):
+        partition.respond(partition.request())
+    part = partition.request()
+    assert not looks_like_retry(partition.queue)
+    partition.respond(part)
+    assert partition.finish() == ".x.."
+
+
+def test_the_sequence_does_not_restart_while_the_last_part_is_in_flight():
+    partition = lose_two_batches(".x", "")
+    partition.respond(partition.request())
+    partition.request()
+    partition.rig.sequencer.restart_if_unresolvable(partition.queue)
+    assert not partition.rig.sequencer.needs_identity
 
 
 def run_with_faults(seed, *, rules_change):

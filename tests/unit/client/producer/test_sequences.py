@@ -228,6 +228,39 @@ def test_partitions_have_their_own_sequences() -> None:
     assert [numbers(b) for b in rig.acc.take(two, 300, 99.0)] == [(7, 1, 0)]
 
 
+def test_a_partition_of_an_older_identity_does_not_cancel_the_need_for_a_new_producer_id(rig: Rig) -> None:
+    rig.put(b"a")
+    rig.take()
+    rig.sequencer.set_identity(Identity(7, 1))
+    rig.sequencer.require_new_producer_id()
+    rig.fail(FencedProducer())
+    assert rig.sequencer.needs_identity and rig.sequencer.identity_to_bump is None
+
+
+def test_the_numbers_of_an_older_identity_are_not_reused(rig: Rig) -> None:
+    (batch,) = rig.put(b"a")
+    rig.take()
+    rig.queue.identity, rig.queue.next_sequence = Identity(7, 1), 5
+    rig.sequencer.reuse_uncertain_numbers(rig.queue, batch)
+    rig.sequencer.close_gap(rig.queue, [batch])
+    assert rig.queue.next_sequence == 5
+
+
+def test_a_sequence_that_must_restart_has_no_numbers_to_reuse(rig: Rig) -> None:
+    (batch,) = rig.put(b"a")
+    rig.take()
+    rig.sequencer.restart_sequence(rig.queue)
+    rig.sequencer.reuse_uncertain_numbers(rig.queue, batch)
+    assert not rig.queue.uncertain_counts
+
+
+def test_a_sequence_error_is_final_without_idempotence() -> None:
+    rig = Rig(sequencer=None)
+    batches = rig.put(b"a")
+    rig.acc.take(rig.queue, 10**5, 0.0)
+    assert rig.fail(OutOfOrderSequence()) == batches
+
+
 # -- against a broker -------------------------------------------------------------------------------------
 
 
