@@ -119,7 +119,7 @@ def command_entries(name: str, command: click.Command) -> Iterator[Entry]:
 def broker_entries() -> Iterator[Entry]:
     for section in BrokerConfig.__struct_fields__:
         fields = getattr(BrokerConfig(), section)
-        if isinstance(fields, frozenset):  # not a section
+        if isinstance(fields, frozenset | bool):  # not a section
             continue
         if isinstance(fields, dict):  # named sections; their type is not imported, because older releases lack it
             fields = typing.get_args(typing.get_type_hints(BrokerConfig)[section])[1]
