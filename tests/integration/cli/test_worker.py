@@ -41,6 +41,11 @@ def slow(record):
         time.sleep(0.02)
     say("finished")
 
+def hang_on_lists(records):
+    while len(records) > 1:
+        time.sleep(1)
+    say(records[0].offset)
+
 async def forward(record, producer):
     await producer.send(record.topic + ".out", record.value.upper())
 
@@ -317,6 +322,15 @@ def test_broken_connections_in_djangos_pool_cost_no_attempt(postgres, flyq, work
     postgres.start()
     flyq("produce", topic, "x")
     assert [read_line(process.stdout) for process in workers] == [b"1\n"] * 2
+
+
+def test_the_next_process_handles_the_records_of_a_slow_list_singly(flyq, worker, topic):
+    flyq("produce", topic, "-k", "key", "a", "b", "c")
+    options = ["--batch-size=3", "--batch-wait=1h", "--handler-timeout=1s", "--backoff=10ms"]
+    process = worker("jobs:hang_on_lists", *options)
+    wait_for_log(process, "if it is only slow, lower --batch-size or raise --handler-timeout")
+    wait_for_log(process, "replacing this process")
+    assert [read_line(process.stdout) for _ in range(3)] == [b"0\n", b"1\n", b"2\n"]
 
 
 POSTGRES_HANDLER = """
