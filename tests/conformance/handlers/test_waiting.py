@@ -291,6 +291,16 @@ async def test_a_revocation_waits_for_a_handler_that_is_only_busy(client):
     assert (await client.admin.group_offsets("g"))[FIRST].offset == 3
 
 
+async def test_a_revocation_does_not_wait_for_the_rate_limit(client):
+    script = Script(KeyError)
+    await fill(client, 1)
+    async with running(consumer := reader(client), script.handle, rate_limit="1/h", dead_letter_topic=None):
+        await until(lambda: script.numbers and consumer._runner._scheduler.waiting)
+        await consumer.subscribe("dead")
+        await until(lambda: client.events.counts["partitions_revoked"])
+    assert script.numbers == [1]
+
+
 async def test_a_revocation_waits_for_an_ordinary_retry(client):
     async def handle(record):
         if flyq.current_attempt().number == 1:

@@ -11,8 +11,6 @@ from flyq.errors import UsageError
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 RETRY = flyq.Retry(attempts=3, backoff="1ms")
 NEVER_AGAIN = "1/h"
 
@@ -55,6 +53,7 @@ async def running(reader, handler, **options):
     [(group, None), (queue, None), (group, "batch_size"), (group, "exactly_once"), (group, "producer")],
 )
 @pytest.mark.parametrize("error", [KeyError(), flyq.RetryAfter(0)], ids=["backoff", "retry_after"])
+@pytest.mark.slow
 async def test_retries_count(client, reader, option, error):
     async def handle(record, producer=None):
         calls.append(time.monotonic())
@@ -73,6 +72,7 @@ async def test_retries_count(client, reader, option, error):
 
 
 @pytest.mark.parametrize("reader", [group, queue])
+@pytest.mark.slow
 def test_the_blocking_client_has_the_limit(flyq_broker, reader):
     def handle(record):
         calls.append(time.monotonic())
@@ -92,6 +92,7 @@ def test_the_blocking_client_has_the_limit(flyq_broker, reader):
 
 
 @pytest.mark.parametrize("reader", [group, queue])
+@pytest.mark.slow
 async def test_waiting_uses_no_time_limit_and_loses_no_lock_or_partition(client, reader):
     async def handle(record):
         attempts.append(flyq.current_attempt().number)
@@ -149,6 +150,7 @@ async def test_a_limited_worker_leaves_the_jobs_to_others(client):
     assert len(limited) == 1
 
 
+@pytest.mark.slow
 async def test_a_stop_repeats_no_record_although_keys_repeat(client):
     async def handle(record):
         offsets.append(record.offset)
@@ -160,6 +162,7 @@ async def test_a_stop_repeats_no_record_although_keys_repeat(client):
     assert await committed(client) == len(offsets)
 
 
+@pytest.mark.slow
 async def test_a_revocation_does_not_wait_for_a_retry(client):
     async def fail(record):
         failed.append(record.offset)

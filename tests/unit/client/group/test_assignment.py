@@ -104,7 +104,7 @@ def test_commits_carry_the_end_of_a_hung_list_until_they_pass_it() -> None:
         commit = assignments.offsets_to_commit()[owned]
         successor = AssignedPartition((7, 0), 2)
         successor.start_from_committed(commit, 0)
-        assert (commit.offset, successor.unbatched_until) == (offset, unbatched_until)
+        assert (successor.rewind_offset, successor.unbatched_until) == (offset, unbatched_until)
         owned.tracker.finished(offset, 0)
     assert commit.metadata == ""
 
