@@ -1,7 +1,7 @@
 """The follower state machine for one partition and leader epoch (F1 to F9, L10, L14, L16, C5, C6).
 
 Unlike in Kafka, the leader sends batches without being asked, in messages called pushes. The follower replies with an
-ack or a rejection. Both echo the push's `round`, which counts how often the leader has gone back to an earlier offset.
+ack or a rejection. Both echo the push's `rewinds`, which counts the leader's returns to an earlier offset.
 
 A push may need a step (a disk operation such as a truncation) before it can be applied. The push is validated again
 after each step, because the log may have changed. Appends wait while an exclusive step, `Store.busy`, is running.
@@ -94,7 +94,7 @@ class Follower:
         self._store = store
         self._queue: deque[tuple[PartitionPush, Batches]] = deque()
         self._queued_bytes = 0
-        self._round = 0
+        self._rewinds = 0
         self._leader_log_start = NONE
         self._last_ack: tuple[int, int, int] | None = None
         restarted = not store.settled and shared.peer_restarts.occurred(shared.image, state, min_insync)
@@ -256,7 +256,7 @@ class Follower:
         ack = PartitionAck(
             *store.id,
             self.leader_epoch,
-            push.round,
+            push.rewinds,
             AHEAD,
             matched=push.epoch_start if supersedes(log, push) else NONE,
             flushed=fingerprint,
@@ -518,7 +518,7 @@ class Follower:
         if end > self.matched:
             self.matched = end
         self._follow_watermark(push)
-        self._round, self._epoch_start = push.round, push.epoch_start
+        self._rewinds, self._epoch_start = push.rewinds, push.epoch_start
         if push.log_start > self._leader_log_start:
             self._leader_log_start = push.log_start
         self._store.flush_if_due(now)
@@ -550,8 +550,8 @@ class Follower:
             return
         self._last_ack = offsets
         ack = PartitionAck(
-            self.state.topic_id, self.state.partition, self.leader_epoch, self._round, OK, matched, flushed, log_start,
-            log.high_watermark, fingerprint,
+            self.state.topic_id, self.state.partition, self.leader_epoch, self._rewinds, OK, matched, flushed,
+            log_start, log.high_watermark, fingerprint,
         )  # fmt: skip
         self._store.out.ack(self.leader, ack)
 
@@ -561,7 +561,7 @@ class Follower:
             push.topic_id,
             push.partition,
             push.leader_epoch,
-            push.round,
+            push.rewinds,
             code,
             flushed=fingerprint,
             log_start=log_start,

@@ -26,8 +26,8 @@ from flyq.replica.core.messages import (
     MAX_ENTRIES,
     NONE,
     OK,
-    ROUND_BITS,
-    ROUND_MASK,
+    REWINDS_BITS,
+    REWINDS_MASK,
     PartitionAck,
     PartitionPush,
     PeerFrame,
@@ -40,8 +40,8 @@ MAX_BATCHES_PER_PUSH: Final = 100_000
 """Bounds the number of batch headers that a follower parses for one push."""
 _MAX_VALUE: Final = 2**62
 _FLUSH_POLICIES: Final = ["", "group", "interval", "os"]
-"""By their codes, which a push has above its round."""
-_FLUSH_POLICY_BITS: Final = {policy: code << ROUND_BITS for code, policy in enumerate(_FLUSH_POLICIES)}
+"""By their codes, which a push has above its `rewinds`."""
+_FLUSH_POLICY_BITS: Final = {policy: code << REWINDS_BITS for code, policy in enumerate(_FLUSH_POLICIES)}
 
 
 class _Range(NamedTuple):
@@ -94,7 +94,7 @@ _PUSH: Final = _Layout(
     _Range("log_start", 0, _MAX_VALUE),
     _Range("horizon", 0, _MAX_VALUE),
     _Range("generation", 0, _MAX_VALUE),
-    _Range("round", 0, _MAX_VALUE - 1),
+    _Range("rewinds", 0, _MAX_VALUE - 1),
     _Range("size", 0, MAX_PAYLOAD),
     _Range("producers", 0, MAX_PAYLOAD),
 )
@@ -102,7 +102,7 @@ _ACK: Final = _Layout(
     "replication ack",
     *_PARTITION,
     _Range("leader_epoch", 0, _EPOCH_MAX),
-    _Range("round", 0, _MAX_VALUE),
+    _Range("rewinds", 0, _MAX_VALUE),
     _Range("code", OK, AHEAD),
     _Range("matched", NONE, _MAX_VALUE),
     _Range("flushed", NONE, _MAX_VALUE),
@@ -133,8 +133,8 @@ def encode_frame(frame: PeerFrame) -> tuple[bytes, list[Buffer]]:
     parts: list[Buffer] = []
     for push in frame.pushes:
         data, producers = push.data, push.producers
-        round_and_policy = push.round | _FLUSH_POLICY_BITS[push.flush_policy]
-        heads.append(_PUSH.packed.pack(*push.fields()[:-4], round_and_policy, len(data), len(producers)))
+        rewinds_and_policy = push.rewinds | _FLUSH_POLICY_BITS[push.flush_policy]
+        heads.append(_PUSH.packed.pack(*push.fields()[:-4], rewinds_and_policy, len(data), len(producers)))
         if len(data):
             parts.append(data)
         if len(producers):
@@ -162,10 +162,10 @@ def decode_frame(head: Buffer, payload: Buffer) -> PeerFrame:
         end = data_end + fields[-1]
         if end > len(view):
             raise InvalidRequest(f"the pushes declare more than the {len(view)} bytes of the payload")
-        round_and_policy = fields[-3]
+        rewinds_and_policy = fields[-3]
         producers = view[data_end:end] if end > data_end else b""
-        policy = _FLUSH_POLICIES[round_and_policy >> ROUND_BITS]
-        push: Any = (*fields[:-3], round_and_policy & ROUND_MASK, view[begin:data_end], producers, policy)
+        policy = _FLUSH_POLICIES[rewinds_and_policy >> REWINDS_BITS]
+        push: Any = (*fields[:-3], rewinds_and_policy & REWINDS_MASK, view[begin:data_end], producers, policy)
         pushes.append(PartitionPush(*push))
         begin = end
     if begin != len(view):

@@ -18,9 +18,9 @@ MAX_ENTRIES: Final = 2_000
 """The maximum number of pushes, and of acks, in one frame. Bounds the work of decoding it."""
 NONE: Final = -1
 """An absent or unknown offset or epoch."""
-ROUND_BITS: Final = 60
-"""On the wire, the bits above a push's round hold its flush policy. Releases up to 0.10.0 echo them in their acks."""
-ROUND_MASK: Final = (1 << ROUND_BITS) - 1
+REWINDS_BITS: Final = 60
+"""On the wire, the bits above a push's `rewinds` hold its flush policy. Releases up to 0.10.0 echo them in acks."""
+REWINDS_MASK: Final = (1 << REWINDS_BITS) - 1
 
 # Ack codes (F1, F3, L14). Every code except `OK` is a rejection (nack).
 OK: Final = 0
@@ -52,7 +52,7 @@ class PartitionPush(_Message):
 
     `epoch_start` is the leader epoch start offset. `data` holds whole batches, starting at `prev_offset` + 1.
     `prev_epoch` is the epoch of `prev_offset`, or -1 if it is unknown (below the leader's log start). `horizon` and
-    `generation` are the leader's tombstone horizon and compaction generation (S8). `round` counts the leader's rewinds,
+    `generation` are the leader's tombstone horizon and compaction generation (S8). `rewinds` counts its rewinds (L3),
     and the ack echoes it. In a push from the leader's log start, `producers` is the producer snapshot at that offset,
     for a follower that resets its log (F6). The snapshot is empty if there are no producers. `flush_policy` is the
     leader's, or empty if that is a release up to 0.10.0 (F11).
@@ -63,7 +63,7 @@ class PartitionPush(_Message):
 
     __slots__ = (
         "data", "epoch_start", "flush_policy", "generation", "high_watermark", "horizon", "leader_epoch", "log_start",
-        "partition", "prev_epoch", "prev_offset", "producers", "round", "topic_id",
+        "partition", "prev_epoch", "prev_offset", "producers", "rewinds", "topic_id",
     )  # fmt: skip
 
     def __init__(
@@ -78,7 +78,7 @@ class PartitionPush(_Message):
         log_start: int,
         horizon: int,
         generation: int,
-        round: int,
+        rewinds: int,
         data: Buffer = b"",
         producers: Buffer = b"",
         flush_policy: str = "",
@@ -93,7 +93,7 @@ class PartitionPush(_Message):
         self.log_start = log_start
         self.horizon = horizon
         self.generation = generation
-        self.round = round
+        self.rewinds = rewinds
         self.data = data
         self.producers = producers
         self.flush_policy = flush_policy
@@ -101,7 +101,7 @@ class PartitionPush(_Message):
     def fields(self) -> tuple[Any, ...]:
         return (
             self.topic_id, self.partition, self.leader_epoch, self.epoch_start, self.prev_offset, self.prev_epoch,
-            self.high_watermark, self.log_start, self.horizon, self.generation, self.round, self.data, self.producers,
+            self.high_watermark, self.log_start, self.horizon, self.generation, self.rewinds, self.data, self.producers,
             self.flush_policy,
         )  # fmt: skip
 
@@ -140,7 +140,7 @@ class PartitionAck(_Message):
 
     __slots__ = (
         "code", "epoch", "flushed", "high_watermark", "hint", "leader_epoch", "log_start", "matched", "partition",
-        "rejected_offset", "round", "topic_id",
+        "rejected_offset", "rewinds", "topic_id",
     )  # fmt: skip
 
     def __init__(
@@ -148,7 +148,7 @@ class PartitionAck(_Message):
         topic_id: int,
         partition: int,
         leader_epoch: int,
-        round: int,
+        rewinds: int,
         code: int,
         matched: int = NONE,
         flushed: int = NONE,
@@ -161,7 +161,7 @@ class PartitionAck(_Message):
         self.topic_id = topic_id
         self.partition = partition
         self.leader_epoch = leader_epoch
-        self.round = round
+        self.rewinds = rewinds
         self.code = code
         self.matched = matched
         self.flushed = flushed
@@ -173,7 +173,7 @@ class PartitionAck(_Message):
 
     def fields(self) -> tuple[Any, ...]:
         return (
-            self.topic_id, self.partition, self.leader_epoch, self.round, self.code, self.matched, self.flushed,
+            self.topic_id, self.partition, self.leader_epoch, self.rewinds, self.code, self.matched, self.flushed,
             self.log_start, self.high_watermark, self.hint, self.epoch, self.rejected_offset,
         )  # fmt: skip
 

@@ -64,12 +64,12 @@ class WriteOutcome:
         self.has_duplicates = has_duplicates
 
 
-def _same_round(ack: PartitionAck, other: PartitionAck) -> bool:
+def _same_rewinds(ack: PartitionAck, other: PartitionAck) -> bool:
     return (
         ack.topic_id == other.topic_id
         and ack.partition == other.partition
         and ack.leader_epoch == other.leader_epoch
-        and ack.round == other.round
+        and ack.rewinds == other.rewinds
     )
 
 
@@ -123,10 +123,10 @@ class Outbox:
     def ack(self, peer: int, ack: PartitionAck) -> None:
         """Queue an ack to a leader.
 
-        Acks are cumulative (F6), so an `OK` ack replaces the last queued `OK` ack for the same partition and round.
+        Acks are cumulative (F6), so an `OK` ack replaces the last queued `OK` ack for the same partition and `rewinds`.
         """
         acks = self.acks.setdefault(peer, [])
-        if acks and acks[-1].code == ack.code == OK and _same_round(acks[-1], ack):
+        if acks and acks[-1].code == ack.code == OK and _same_rewinds(acks[-1], ack):
             acks[-1] = ack
         else:
             acks.append(ack)

@@ -61,7 +61,7 @@ class Progress:
         "probing",
         "reading",
         "recheck_at",
-        "round",
+        "rewinds",
         "sent_at",
         "throttles",
     )
@@ -73,13 +73,13 @@ class Progress:
         """The start offsets of the next push and of the last probe."""
         self.throttles: tuple[Throttle, ...] = ()
         """This follower's own throttles, such as a reassignment's. They replace the broker's catch-up throttle (A8)."""
-        self.round = 0
+        self.rewinds = 0
         """Counts the calls to `rewind`. Acks echo this number, so that rejections of earlier pushes can be ignored."""
         self.probing = True
         self.probe_in_flight = False
         """Whether a probe awaits its response."""
         self.probe_is_empty = False
-        """Whether this round's probe omits the records, because the follower may well reject it."""
+        """Whether the current probe omits the records, because the follower may well reject it."""
         self.reading = False
         """Whether a worker is reading batches for the next push."""
         self.in_flight: deque[tuple[int, int]] = deque()
@@ -140,8 +140,8 @@ class Progress:
             self.in_flight_bytes -= self.in_flight.popleft()[1]
 
     def rewind(self, offset: int, not_before: float = float("-inf")) -> None:
-        """Start a new round that probes at `offset`. Rejections from earlier rounds are then ignored."""
-        self.round += 1
+        """Rewind to probe at `offset`. Rejections of earlier pushes are then ignored."""
+        self.rewinds += 1
         self.next = self.probe_offset = offset
         self.probing, self.probe_in_flight, self.reading = True, False, False
         self.probe_is_empty = False

@@ -35,11 +35,11 @@ class ReadAhead(Step, frozen=True):
     Result: `(ReadResult, rows)`. If the first batch begins at or below a non-zero log start offset, `rows` is the
     producer state before that batch, in the format of a producer snapshot (F6). Otherwise it is None.
 
-    `round` counts the times that the leader has gone back to an earlier offset for this follower.
+    `rewinds` counts the times that the leader has gone back to an earlier offset for this follower.
     """
 
     peer: int
-    round: int
+    rewinds: int
     offset: int
     max_bytes: int
 

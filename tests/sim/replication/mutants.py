@@ -132,7 +132,7 @@ def f6_unflushed_is_acknowledged() -> Patches:
         if self.matched == NONE or self.leader is None:
             return
         offsets = (self.matched, self.matched, log.log_start_offset, log.high_watermark)
-        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *offsets)
+        ack = PartitionAck(*self._store.id, self.leader_epoch, self._rewinds, OK, *offsets)
         self._store.out.ack(self.leader, ack)
 
     yield Follower, "_acknowledge", acknowledge
@@ -236,7 +236,7 @@ def _ack_all_matched(self: Follower, *, always: bool = False) -> None:
     log = self._store.log
     if self.matched != NONE and self.leader is not None:
         offsets = (self.matched, min(self.matched, log.flushed_offset), log.log_start_offset, log.high_watermark)
-        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *offsets)
+        ack = PartitionAck(*self._store.id, self.leader_epoch, self._rewinds, OK, *offsets)
         self._store.out.ack(self.leader, ack)
 
 

@@ -26,7 +26,7 @@ def add_replica(bench, throttle=0):
 
 def copied_bytes(bench, progress, seconds):
     for _ in range(seconds * 40):
-        bench.ack(2, progress.next, round=progress.round)
+        bench.ack(2, progress.next, rewinds=progress.rewinds)
         bench.advance(0.025)
         bench.run()
     return sum(len(push.data) for push in bench.pushes(2))

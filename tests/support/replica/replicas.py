@@ -121,7 +121,7 @@ class Bench:
 
     def push(self, *batches: bytes, prev: tuple[int, int] = (-1, -1), epoch: int = 1, **extra: Any) -> None:
         """Deliver a push from the leader (default: broker 1)."""
-        fields = {"epoch_start": 0, "high_watermark": 0, "log_start": 0, "horizon": 0, "generation": 0, "round": 0}
+        fields = {"epoch_start": 0, "high_watermark": 0, "log_start": 0, "horizon": 0, "generation": 0, "rewinds": 0}
         sender = extra.pop("sender", 1)
         fields |= extra
         previous = {"prev_offset": prev[0], "prev_epoch": prev[1]}
@@ -149,7 +149,7 @@ class Bench:
     def ack(self, peer: int, matched: int, flushed: int | None = None, **extra: Any) -> None:
         """Deliver an ack from follower `peer` (default: in incarnation 1)."""
         incarnation = extra.pop("incarnation", 1)
-        fields = {"leader_epoch": self.replica.state.leader_epoch, "round": 0, "code": OK, "log_start": 0}
+        fields = {"leader_epoch": self.replica.state.leader_epoch, "rewinds": 0, "code": OK, "log_start": 0}
         fields |= {"high_watermark": 0} | extra
         ack = PartitionAck(*TP, matched=matched, flushed=matched if flushed is None else flushed, **fields)
         self.replica.acknowledged(peer, incarnation, ack, self.now)

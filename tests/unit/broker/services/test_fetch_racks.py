@@ -72,7 +72,7 @@ class Broker:
         push = PartitionPush(
             *self.partition.id, self.epoch, epoch_start=epoch_start, prev_offset=end - 1,
             prev_epoch=self.epoch if end else -1, high_watermark=watermark, log_start=start, horizon=0, generation=0,
-            round=0, data=data,
+            rewinds=0, data=data,
         )  # fmt: skip
         self.replica.pushed(2, push, self.driver.now())
         self.driver.execute_outputs()

@@ -105,7 +105,7 @@ class Broker:
                 self._run(*each)
         for number, replica in enumerate(self.replicas):
             end = replica.store.log.log_end_offset
-            fields = {"round": 0, "code": OK, "log_start": 0, "high_watermark": 0, "matched": end, "flushed": end}
+            fields = {"rewinds": 0, "code": OK, "log_start": 0, "high_watermark": 0, "matched": end, "flushed": end}
             for peer in peers if numbers is None or number in numbers else ():
                 replica.acknowledged(peer, 1, PartitionAck(9, number, replica.state.leader_epoch, **fields), self.now)
         self.iterate()

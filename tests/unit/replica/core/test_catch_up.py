@@ -55,7 +55,7 @@ def deliver_pushes(bench: Bench) -> int:
         for push in pushes:
             size += len(push.data)
             *_, (_, last) = pushed_batches(push)
-            bench.ack(3, last.next_offset, round=push.round)
+            bench.ack(3, last.next_offset, rewinds=push.rewinds)
 
 
 def test_a_lagging_follower_is_limited_to_the_throttle_rate() -> None:
@@ -99,9 +99,9 @@ def test_a_nearly_in_sync_follower_is_not_throttled() -> None:
     assert [len(push.data) > 0 for push in bench.pushes(3)] == [True]
     bench.produce("b")
     bench.run()
-    bench.ack(3, 0, round=1)  # nothing new: the logs agree at 0
+    bench.ack(3, 0, rewinds=1)  # nothing new: the logs agree at 0
     assert not any(push.data for push in bench.pushes(3)) and bench.out.isr_proposals == []
-    bench.ack(3, 1, round=1)
+    bench.ack(3, 1, rewinds=1)
     assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2, 3]]
     assert [len(push.data) > 0 for push in bench.pushes(3)] == [True]
 
@@ -168,10 +168,10 @@ def test_a_slow_follower_is_not_sent_the_same_data_repeatedly() -> None:
         while coming:
             push = coming.popleft()
             if push.prev_offset >= have:
-                bench.ack(3, -1, -1, code=GAP, hint=have, round=push.round)
+                bench.ack(3, -1, -1, code=GAP, hint=have, rewinds=push.rewinds)
             else:
                 have = max([have, *(header.next_offset for _, header in pushed_batches(push))])
-                bench.ack(3, have, round=push.round)
+                bench.ack(3, have, rewinds=push.rewinds)
             if push.data:
                 break
         turns += 1
@@ -183,7 +183,7 @@ def test_a_follower_is_probed_only_after_it_has_processed_earlier_pushes() -> No
     """TCP loses data only with the connection: an unacknowledged request is still queued there."""
     bench = lagging(0)
     link = bench.shared.links[3] = Link(1, 1, 0.0)
-    bench.ack(3, -1, -1, code=GAP, hint=0, round=1)
+    bench.ack(3, -1, -1, code=GAP, hint=0, rewinds=1)
     bench.run()
     assert bench.pushes(3)
     [frame] = link.frames([], [], bench.now.seconds)
@@ -201,8 +201,8 @@ def test_the_records_of_a_probe_are_sent_again_only_if_the_follower_lacks_them()
     [probe] = bench.pushes(3)
     for _ in range(3):
         bench.advance(RESEND_SECONDS)
-        assert [(push.round, push.size) for push in bench.pushes(3)] == [(probe.round, 0)]
-    bench.ack(3, -1, -1, code=GAP, hint=0, rejected_offset=0, round=probe.round)
+        assert [(push.rewinds, push.size) for push in bench.pushes(3)] == [(probe.rewinds, 0)]
+    bench.ack(3, -1, -1, code=GAP, hint=0, rejected_offset=0, rewinds=probe.rewinds)
     bench.run()
     assert [push.data for push in bench.pushes(3)] == [probe.data]
 
@@ -212,10 +212,10 @@ def test_no_records_are_sent_until_the_follower_has_named_the_first_that_it_want
     bench = lagging(0)
     bench.run()
     bench.pushes(3)
-    bench.ack(3, -1, -1, code=GAP, hint=10, rejected_offset=RECORDS - 1, round=1)
+    bench.ack(3, -1, -1, code=GAP, hint=10, rejected_offset=RECORDS - 1, rewinds=1)
     bench.run()
     assert [(push.prev_offset, push.size) for push in bench.pushes(3)] == [(9, 0)]
-    bench.ack(3, -1, -1, code=GAP, hint=wanted, rejected_offset=9, round=2)
+    bench.ack(3, -1, -1, code=GAP, hint=wanted, rejected_offset=9, rewinds=2)
     bench.run()
     assert [(push.prev_offset, push.size > 0) for push in bench.pushes(3)] == [(wanted - 1, True)]
 
@@ -234,7 +234,7 @@ def test_a_partition_waits_for_the_window_until_the_peer_confirms_a_frame() -> N
     bench = lagging(0)
     engine = engine_of(bench)
     bench.ack(2, RECORDS, high_watermark=RECORDS)
-    bench.ack(3, 1, round=1)
+    bench.ack(3, 1, rewinds=1)
     bench.run()
     frames = [frame for peer, frame in engine.take(bench.now).frames if peer == 3]
     assert 0 <= sum(push.size for frame in frames for push in frame.pushes) - INITIAL_WINDOW_BYTES < RECORD
@@ -254,7 +254,7 @@ def test_awaited_pushes_do_not_use_the_catch_up_window() -> None:
     bench.run()
     assert sum(len(push.data) for push in bench.pushes(2)) > 2 * MIB and link.catch_up.has_room(bench.now)
     bench.pushes(3)
-    bench.ack(3, 1, round=1)
+    bench.ack(3, 1, rewinds=1)
     assert 0 <= deliver_pushes(bench) - INITIAL_WINDOW_BYTES < RECORD and not link.catch_up.has_room(bench.now)
     bench.produce("b")
     bench.run()
@@ -264,7 +264,7 @@ def test_awaited_pushes_do_not_use_the_catch_up_window() -> None:
 def test_the_window_lets_a_follower_gain_on_the_producers_however_late_its_echoes_are() -> None:
     bench = lagging(0)
     engine, sent = engine_of(bench), 0
-    bench.ack(3, 1, round=1)
+    bench.ack(3, 1, rewinds=1)
     for _ in range(10):
         bench.produce("a" * RECORD)
         engine.tick(bench.now)
@@ -278,7 +278,7 @@ def test_a_disk_read_counts_against_the_window() -> None:
     bench.replica.leader.move_start(1, bench.now)
     window = engine_of(bench).shared.links[3].catch_up
     window.pushed(INITIAL_WINDOW_BYTES - 1, bench.now)
-    bench.ack(3, -1, -1, code=GAP, hint=0, round=1)
+    bench.ack(3, -1, -1, code=GAP, hint=0, rewinds=1)
     assert [type(step) for _, step in bench.out.steps] == [ReadAhead] and not window.has_room(bench.now)
 
 

@@ -5,12 +5,12 @@ import itertools
 import pytest
 
 from flyq.replica.core.frame_codec import decode_frame, encode_frame
-from flyq.replica.core.messages import ROUND_BITS, PeerFrame
+from flyq.replica.core.messages import REWINDS_BITS, PeerFrame
 from tests.support.replica.replicas import TP, Bench, batch
 
 POLICIES = ("group", "interval", "os")
-ECHOED_POLICY = 1 << ROUND_BITS
-"""The round in the acks of a release up to 0.10.0."""
+ECHOED_POLICY = 1 << REWINDS_BITS
+"""The `rewinds` in the acks of a release up to 0.10.0."""
 
 
 def is_marked_unflushed(bench):
@@ -75,7 +75,7 @@ def test_an_older_follower_that_does_not_flush_leaves_the_isr(echoed, flushed, d
     bench.run()
     bench.ack(2, 1)
     for _ in range(2):
-        bench.ack(3, 1, flushed, round=echoed)
+        bench.ack(3, 1, flushed, rewinds=echoed)
         bench.advance(5)
     assert bench.replica.leader.pusher.deferring_flushes == deferring
     assert {tuple(proposal.isr) for proposal in bench.out.isr_proposals} == ({(1, 2)} if deferring else set())
@@ -87,9 +87,9 @@ def test_an_older_follower_rejoins_an_idle_partition_once_the_cluster_sets_the_p
     bench.run()
     bench.ack(2, 1)
     for _ in range(2):
-        bench.ack(3, 1, 0, round=ECHOED_POLICY)
+        bench.ack(3, 1, 0, rewinds=ECHOED_POLICY)
         bench.advance(5)
     assert bench.replica.leader.pusher.deferring_flushes == {3}
     bench.replica.configure(bench.log.config, bench.now)  # the leader already had that policy
-    bench.ack(3, 1, round=ECHOED_POLICY)
+    bench.ack(3, 1, rewinds=ECHOED_POLICY)
     assert not bench.replica.leader.pusher.deferring_flushes

@@ -48,7 +48,7 @@ def test_the_shortcut_for_a_matched_log_changes_no_result(has_records, prev, ext
     def result():
         bench = Bench(2)
         filled(bench, batch(0, 1), batch(1, 1))
-        bench.push(*[batch(prev[0] + 1, 1)] * has_records, prev=prev, high_watermark=2, round=1, **extra)
+        bench.push(*[batch(prev[0] + 1, 1)] * has_records, prev=prev, high_watermark=2, rewinds=1, **extra)
         log = bench.log
         return bench.run(), bench.acks(), log.log_start_offset, log.high_watermark, log.log_end_offset
 

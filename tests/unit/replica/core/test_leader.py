@@ -234,7 +234,7 @@ def test_l3_an_unacknowledged_push_is_retried(bench: Bench) -> None:
     [question] = bench.pushes(2)
     assert (question.prev_offset, len(question.data)) == (0, 0)  # shows a gap, sends nothing twice
     bench.ack(2, -1, -1, code=GAP, hint=0, rejected_offset=0)
-    assert [(push.prev_offset, len(push.data) > 0, push.round) for push in bench.pushes(2)] == [(-1, True, 1)]
+    assert [(push.prev_offset, len(push.data) > 0, push.rewinds) for push in bench.pushes(2)] == [(-1, True, 1)]
 
 
 def test_f3_the_leader_resumes_where_the_epochs_diverge(bench: Bench) -> None:
@@ -250,13 +250,13 @@ def test_f3_the_leader_resumes_where_the_epochs_diverge(bench: Bench) -> None:
     assert (push.prev_offset, push.prev_epoch, push.epoch_start) == (1, 1, 2)
 
 
-def test_a_nack_of_an_earlier_round_moves_nothing(bench: Bench) -> None:
+def test_a_nack_from_before_a_rewind_moves_nothing(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.pushes(2)
-    bench.ack(2, -1, -1, code=GAP, hint=0, round=0)
+    bench.ack(2, -1, -1, code=GAP, hint=0, rewinds=0)
     assert len(bench.pushes(2)) == 1
-    bench.ack(2, -1, -1, code=GAP, hint=0, round=0)
+    bench.ack(2, -1, -1, code=GAP, hint=0, rewinds=0)
     assert bench.pushes(2) == []
 
 
@@ -511,8 +511,8 @@ def test_pushes_sent_before_a_follower_was_ready_are_resent_at_first_contact() -
 def test_an_acknowledgement_ends_the_backoff_after_not_ready() -> None:
     bench = Bench(1)
     [probe] = bench.pushes(2)
-    bench.ack(2, -1, code=NOT_READY, round=probe.round)
-    bench.ack(2, 0, round=probe.round)
+    bench.ack(2, -1, code=NOT_READY, rewinds=probe.rewinds)
+    bench.ack(2, 0, rewinds=probe.rewinds)
     bench.produce("a")
     bench.run()
     assert any(len(push.data) for push in bench.pushes(2))
