@@ -1,4 +1,4 @@
-"""A leader evicts records only once the store has just confirmed their objects (U15), and repairs those (U18)."""
+"""A leader verifies its objects (U14), evicts records only once it has confirmed theirs (U15), and repairs (U18)."""
 
 import asyncio
 from types import SimpleNamespace
@@ -9,12 +9,14 @@ from msgspec.structs import replace
 
 from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
 from flyq.model.errors import NotAvailable, NotLeader
+from flyq.model.messages.remote import DAMAGED, MISSING
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_name
 from flyq.remote import checked_store
 from flyq.remote.checked_store import CheckedStore
 from flyq.remote.eviction import Evictable, Eviction, Reason, StoreStatus
 from flyq.remote.store_check import LeaderState
 from flyq.replica.tiering import driver as tiering
+from flyq.replica.tiering import verification
 from flyq.replica.tiering.leader import RepairJob
 from flyq.replica.tiering.verification import Verifier
 from tests.support.storage.remote_objects import MemoryBackend, encoded, stored_batch
@@ -41,7 +43,7 @@ class World:
             self.objects[object_name("p", row)], self.log = bytes(made.data), self.log.with_object(row, (), False)
         self.rows, self.barrier = list(self.log.objects()), AsyncMock()
         self.store = CheckedStore(ObjectStore("memory", self.backend), lambda: "id")
-        image = SimpleNamespace(remote_log=lambda _: self.log)
+        image = SimpleNamespace(remote_log=lambda _: self.log, partition_name=str)
         self.verifier = Verifier(self.store, None, lambda: image, self.barrier, Mock())
         self.verifier._state_of = lambda *_: lambda: LeaderState(self.log, 0, 6)
 
@@ -104,6 +106,28 @@ async def test_a_comparison_notices_an_object_that_has_returned(world, kind):
     repair()
     await world.verifier._compare(world.verifier._state_of(), verified)
     assert not world.lost()
+
+
+@pytest.mark.parametrize("kind", DAMAGE)
+async def test_a_request_for_contents_finds_any_loss(world, kind):
+    world.damage(kind)
+    response = await world.verifier.verify("partition", 0)
+    assert [(it.kind, it.from_offset, it.to_offset) for it in response.faults] == [(DAMAGED, 2, 4)]
+
+
+async def test_offsets_whose_objects_are_unknown_are_reported_only_as_missing(world):
+    world.log = world.log.with_object(RemoteObject(6, 9, 0, 0, 0, 0, 0), (), False)
+    response = await world.verifier.verify("partition", 0)
+    assert [(it.kind, it.from_offset, it.to_offset) for it in response.faults] == [(MISSING, 6, 9)]
+
+
+@pytest.mark.parametrize(("seconds", "objects", "next_offset"), [(0, 1, 4), (3600, 2, -1)])
+async def test_a_request_for_contents_reads_one_object_and_more_while_it_has_time(
+    world, monkeypatch, seconds, objects, next_offset
+):
+    monkeypatch.setattr(verification, "_READ_SECONDS", seconds)
+    response = await world.verifier.verify("partition", 2)
+    assert (response.objects, response.next_offset, world.blocks_read()) == (objects, next_offset, 2 * objects)
 
 
 async def test_a_deleted_object_is_not_lost(world):

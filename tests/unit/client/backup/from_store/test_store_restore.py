@@ -221,6 +221,13 @@ def test_a_transaction_in_an_earlier_object_makes_the_partition_transactional(st
     assert store.plan().partitions["t"][0].transactional
 
 
+def test_a_transaction_in_one_of_several_blocks_makes_the_partition_transactional(store):
+    path = store.add(0, 20, batches=[*run(0, 19), stored_batch(19, producer=2)])
+    [partition] = store.plan().partitions["t"]
+    assert not store.source.blocks(f"{LOG}/{path.name}")[0].has_transactions
+    assert partition.transactional
+
+
 @pytest.mark.parametrize(("other", "place"), [("prod/1/0-bb", "prod/1"), ("c/1/0-bb", "c/1/0-bb")])
 @pytest.mark.parametrize("incomplete", [False, True])
 def test_a_namesake_without_objects_may_be_the_topic_that_is_meant(store, other, place, incomplete):
