@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Executor
 from typing import NamedTuple
 
@@ -19,7 +19,14 @@ from flyq.broker.services.context import LogContext
 from flyq.broker.settings import BrokerSettings
 from flyq.host import accelerator, process
 from flyq.model.limits import MIB
-from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse, LatencyInfo, OAuthInfo, ReasonInfo
+from flyq.model.messages.broker import (
+    DescribeBrokerRequest,
+    DescribeBrokerResponse,
+    LatencyInfo,
+    OAuthInfo,
+    ReasonInfo,
+    SettingInfo,
+)
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import NO_SECURITY, SecurityView
 from flyq.net.registry import ConnectionRegistry
@@ -113,12 +120,17 @@ class BrokerDescriber:
                 oauth=[oauth_info(provider, image.security) for provider in settings.oauth],
                 address_warnings=list(settings.address_warnings),
                 notices=[msgspec.structs.replace(it, text=it.text[:_MAX_TEXT]) for it in notices(facts)],
-                settings=settings_in_effect(settings, self._defaults, image.configs)
-                if request.message.settings
-                else {},
+                settings=self._compared_settings(request.message, image.configs),
             ),
             (metrics,) if metrics else (),
         )
+
+    def _compared_settings(
+        self, message: DescribeBrokerRequest, cluster_defaults: Mapping[str, str]
+    ) -> dict[str, SettingInfo]:
+        if not message.settings:
+            return {}
+        return settings_in_effect(self._settings, self._defaults, cluster_defaults, with_values=message.setting_values)
 
     def _read_process_stats(self) -> _ProcessStats:
         count, limit = process.open_files()

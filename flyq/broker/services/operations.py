@@ -354,7 +354,8 @@ _DECLARED = (
     ),
     ServiceOperation(
         "describe_broker", b.DescribeBrokerRequest, b.DescribeBrokerResponse, lambda d: d.describe_broker,
-        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+        acl.on_cluster(Operation.DESCRIBE, configs_flag="setting_values"), quotas.RATES, audit.DENIALS_ONLY,
+        Routing.NAMED_BROKER,
     ),
     ServiceOperation(
         "describe_history", h.DescribeHistoryRequest, h.DescribeHistoryResponse, lambda d: d.describe_history,

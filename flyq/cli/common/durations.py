@@ -11,22 +11,17 @@ _UNIT_NAMES = {"ms": "milliseconds", "s": "seconds"}
 
 
 def option_duration_ms(
-    option: str,
-    text: str,
-    *,
-    default_unit: Literal["ms", "s"] = "ms",
-    could_mean_months: bool = False,
-    show_converted: bool = True,
+    option: str, text: str, *, default_unit: Literal["ms", "s"] = "ms", could_mean_months: bool = False
 ) -> int:
-    """Like `parse_duration_ms`, but warn about a number without a unit, whose meaning differs between options.
-
-    With `show_converted`, the warning also gives the duration in the unit that is easiest to read.
-    """
+    """Like `parse_duration_ms`, but warn about a number without a unit, whose meaning differs between options."""
     duration_ms = parse_duration_ms(text, default_unit=default_unit, could_mean_months=could_mean_months)
     number = text.strip()
     if not any(map(str.isalpha, number)) and float(number):
-        meaning = _UNIT_NAMES[default_unit] + (f" ({_readable(abs(duration_ms))})" if show_converted else "")
-        note(f"flyq: warning: {option} {number} has no unit, so it means {meaning}; write {number}ms or {number}s")
+        # Workers of released versions log the first sentence, so searches for it must keep matching.
+        note(
+            f"flyq: warning: {option} {number} has no unit, so it means {_UNIT_NAMES[default_unit]}; "
+            f"write {number}ms or {number}s. It was read as {_readable(abs(duration_ms))}"
+        )
     return duration_ms
 
 

@@ -99,7 +99,7 @@ def reported_by_leaders(facts: Facts) -> Iterator[Finding]:
     """Report the groups that are far behind in records that this client may not read. Their leaders know the age."""
     reported = facts.reported_lags()
     unmeasured = {it.group for it in facts.lagging if it.jobs is None and it.topic in facts.unreadable_topics}
-    unmeasured -= {late.position.group for late in _late_partitions(facts)}
+    unmeasured -= {late.position.group for late in _late_partitions(facts) if is_lagging(late.age_seconds)}
     committing = {listing.group for listing in facts.groups if listing.partitions}
     observations = [
         f"{_text(group)} is {short_seconds(total.age.known)} behind"

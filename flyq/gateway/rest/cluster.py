@@ -88,8 +88,8 @@ class RestCluster:
             self._overdue_transactions(request, cluster, with_lag),
             self._dead_letters(request, with_lag),
         )
-        groups, offsets_left_out, missed, notices = lagging
-        groups, clock_problems, clock_notices = blame_clocks(groups, skews)
+        groups, offsets_left_out, missed, notices, by_leader = lagging
+        groups, clock_problems, clock_notices = blame_clocks(groups, by_leader, skews)
         problems: list[tuple[str, str, str]] = []
         if cluster.controller is None:
             explanation = "no controller is elected: metadata changes and leader elections are unavailable"
@@ -122,13 +122,14 @@ class RestCluster:
     async def _describe_brokers(
         self, request: web.Request, ids: list[int], *, with_settings: bool
     ) -> tuple[dict[int, b.DescribeBrokerResponse | FlyqError], list[ClockSkew]]:
-        started, message = stopwatch(), b.DescribeBrokerRequest(settings=with_settings)
+        message = b.DescribeBrokerRequest(settings=with_settings, setting_values=with_settings)
+        started = stopwatch()
         responses = await self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, message, ids)
         clocks = {broker: it.wall_ms for broker, it in responses.items() if not isinstance(it, FlyqError)}
         return responses, clock_skews(clocks, unsure_ms=(stopwatch() - started) * 1000)
 
     async def _lagging_groups(self, request: web.Request, enabled: bool) -> LaggingGroups:
-        return await self._groups.lagging(request) if enabled else LaggingGroups([], 0, {})
+        return await self._groups.lagging(request) if enabled else LaggingGroups([], 0, {}, (), {})
 
     async def dead_letters(self, request: web.Request) -> web.Response:
         """List the dead-letter topics, with the number of waiting letters and the age of the oldest."""

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias
 from urllib.parse import quote, unquote_to_bytes
 
 from aiohttp import web
@@ -51,6 +51,9 @@ from flyq.records.job_labels import add_labels, label_request
 _LABEL_SECONDS = 2.0
 _MAX_CONCURRENT_LABEL_READS = 4
 
+LagsByLeader: TypeAlias = Mapping[int, Sequence[h.GroupTrend]]
+"""For each broker that has responded, the groups' lag in the partitions that it leads."""
+
 
 class _GroupLags(NamedTuple):
     totals: defaultdict[bytes, LagTotal]
@@ -58,6 +61,7 @@ class _GroupLags(NamedTuple):
     trend_ms: int
     offsets_left_out: int
     reports: GroupReports
+    by_leader: LagsByLeader
 
     def fields(self, listing: o.GroupListing) -> dict[str, Any]:
         total = self.totals[listing.group]
@@ -82,7 +86,8 @@ class LaggingGroups(NamedTuple):
     rows: list[dict[str, Any]]
     offsets_left_out: int
     missed: dict[str, int]
-    notices: Sequence[tuple[str, str]] = ()
+    notices: Sequence[tuple[str, str]]
+    by_leader: LagsByLeader
 
 
 class RestGroups:
@@ -150,7 +155,7 @@ class RestGroups:
         notices = [stopped_notice(group_text(group))[:2] for group in sorted(stopped)] + of_partitions
         async for listing in Paced(sorted(listings, key=lambda it: (not it.members, lags[it.group].age.known // 60))):
             notices += [(f"group {group_text(listing.group)}", text) for text, _ in lags[listing.group].notices()]
-        return LaggingGroups(rows, measured.offsets_left_out, missed, notices)
+        return LaggingGroups(rows, measured.offsets_left_out, missed, notices, measured.by_leader)
 
     async def topic_groups(self, request: web.Request) -> web.Response:
         """List the groups that subscribe to a topic or have offsets in it, with their lag in that topic."""
@@ -172,7 +177,7 @@ class RestGroups:
         of_leaders: defaultdict[bytes, LagTotal] = defaultdict(LagTotal)
         reports = GroupReports(complete=False)
         if wanted := [info.group for _, info, _ in readers if info.share or info.has_reports]:
-            of_leaders, *_, reports = await self._group_lags(request, wanted)
+            of_leaders, *_, reports, _ = await self._group_lags(request, wanted)
         for listing, info, committed in readers:
             total = LagTotal.of(await self._partition_lags(request, info, {topic.topic_id: topic.name}, reports))
             reported = of_leaders[info.group]
@@ -200,7 +205,7 @@ class RestGroups:
         if info.error:
             raise error_from_code(info.error, info.message, info.details)
         names = await self._topic_names(request)
-        of_leaders, trends, trend_ms, _, reports = await self._group_lags(request, [group_id])
+        of_leaders, trends, trend_ms, _, reports, _ = await self._group_lags(request, [group_id])
         hidden = {entry.topic_id: "" for entry in info.offsets if entry.topic_id not in names}
         rows = await self._partition_lags(request, info, names | hidden, reports)
         offsets = [_partition(row, reports) for row in rows if row.entry is not None]
@@ -275,7 +280,8 @@ class RestGroups:
             trends[part.group] = sum_trends(trends.get(part.group, ()), part.trend)
         trend_ms = max((response.trend_ms for response in successes), default=0)
         left_out = sum(response.offsets_left_out for response in successes)
-        return _GroupLags(totals, trends, trend_ms, left_out, GroupReports(responses.values()))
+        by_leader = {response.broker_id: response.groups for response in successes}
+        return _GroupLags(totals, trends, trend_ms, left_out, GroupReports(responses.values()), by_leader)
 
     async def _topic_names(self, request: web.Request) -> dict[int, str]:
         names: dict[int, str] = {}
@@ -332,8 +338,12 @@ def _partition(row: PartitionLag, reports: GroupReports) -> dict[str, Any]:
     return fields | retention_fields(reports.get(row.group, row.topic, row.partition))
 
 
+def group_path(group: bytes) -> str:
+    return f"/v1/groups/{quote(group, '')}"
+
+
 def _identity(group: o.GroupListing | o.GroupInfo) -> dict[str, Any]:
-    names: dict[str, Any] = {"group": group_text(group.group), "path": f"/v1/groups/{quote(group.group, '')}"}
+    names: dict[str, Any] = {"group": group_text(group.group), "path": group_path(group.group)}
     return names | {"queue": True} if group.share else names
 
 

@@ -13,17 +13,26 @@ class DescribeBrokerRequest(Message):
     """Describes the receiving broker.
 
     With `metrics`, the response's payload has its metrics in Prometheus format. With `settings`, the response has the
-    settings that should be equal on all brokers.
+    settings that should be equal on all brokers. `setting_values` adds their values, if the client has
+    `describe_configs` on the cluster.
     """
 
     metrics: bool = False
     settings: bool = False
+    setting_values: bool = False
 
 
 class SettingInfo(Message):
-    """A setting's value in effect. `inherited` says that it is not configured, but remembered or another broker's."""
+    """A setting in effect.
 
-    value: str
+    Attributes:
+        digest: A hash of the value, so that brokers can be compared without it.
+        value: None unless it was requested and permitted.
+        inherited: The setting is not configured, but remembered or another broker's.
+    """
+
+    digest: str
+    value: str | None = None
     inherited: bool = False
 
 
@@ -112,8 +121,8 @@ class DescribeBrokerResponse(Message):
         notices: The problems that leave the broker healthy, because a client's input can cause them.
         disk_full: Whether the broker refuses records for lack of space.
         disk_reserve: The size of the reserve file, whose space deletions can use on a full disk.
-        settings: On request, the values in effect of the settings that should be equal on all brokers, by
-            `section.key`. It omits the `log` settings that the cluster's defaults override.
+        settings: On request, the settings that should be equal on all brokers, by `section.key`. It omits the `log`
+            settings that the cluster's defaults override.
     """
 
     broker_id: int

@@ -28,19 +28,24 @@ class SettingDifferences(NamedTuple):
 
 def setting_differences(brokers: Mapping[int, DescribeBrokerResponse]) -> SettingDifferences | None:
     """Describe the settings that should be equal on all brokers but are not, or return None."""
+    # Each broker decides itself whether the client may see values, and a change of the ACLs reaches them one by one.
+    has_values = all(it.value is not None for response in brokers.values() for it in response.settings.values())
     differing = _differing(
         {
-            broker: {key: _text(key, setting) for key, setting in response.settings.items()}
+            broker: {key: _text(key, it) if has_values else _identity(it) for key, it in response.settings.items()}
             for broker, response in brokers.items()
         }
     )
     if not differing:
         return None
-    observation = "; ".join(_describe(key, values) for key, values in differing.items())
+    describe = _describe if has_values else _describe_without_values
+    observation = "; ".join(describe(key, values) for key, values in differing.items())
     advice = "unless a rolling change is in progress, give all brokers the same value, and restart those that change"
     if topic_keys := [_TOPIC_KEY_OF_DEFAULT[key] for key in differing if key in _TOPIC_KEY_OF_DEFAULT]:
         options = " ".join(f"-c {key}=VALUE" for key in topic_keys)
         advice += f"; or override the log settings without a restart: `flyq admin configs alter --cluster {options}`"
+    if not has_values:
+        advice += "; a login with describe_configs on the cluster sees the values"
     return SettingDifferences(observation, advice)
 
 
@@ -57,7 +62,7 @@ def _of_issuer(sections: Mapping[int, OAuthInfo], brokers: list[int]) -> Iterato
     if missing := [str(broker) for broker in brokers if broker not in sections]:
         yield f"broker {abbreviate(missing)} has no section for it, and refuses its tokens"
     for key, values in _differing({broker: section.digests for broker, section in sections.items()}).items():
-        yield f"{key} differs between {' and '.join(f'broker {abbreviate(ids)}' for ids in values.values())}"
+        yield _describe_without_values(key, values)
 
 
 def _differing(settings: Mapping[int, Mapping[str, str]]) -> dict[str, _BrokersByValue]:
@@ -71,6 +76,14 @@ def _differing(settings: Mapping[int, Mapping[str, str]]) -> dict[str, _BrokersB
 def _describe(key: str, values: _BrokersByValue) -> str:
     first, *others = [f"{mask(text)[:_MAX_VALUE_LENGTH]} on broker {abbreviate(ids)}" for text, ids in values.items()]
     return f"{key} is {first}, but {' and '.join(others)}"
+
+
+def _describe_without_values(key: str, values: _BrokersByValue) -> str:
+    return f"{key} differs between {' and '.join(f'broker {abbreviate(ids)}' for ids in values.values())}"
+
+
+def _identity(setting: SettingInfo) -> str:
+    return f"{setting.digest} {setting.inherited}"
 
 
 def _text(key: str, setting: SettingInfo) -> str:

@@ -62,6 +62,7 @@ class Permission(NamedTuple):
         listing: The check for a request that lists topics.
         on_any_resource: An operation that must be allowed on at least one resource of the kind.
         operator_field: A field of a listing's response, emptied for principals without DESCRIBE on the cluster.
+        configs_flag: A flag of the request, cleared for principals without DESCRIBE_CONFIGS on the cluster.
         on_transactional_id: An operation that is required on the request's `transactional_id`, unless that is None.
         instead: An alternative permission. A principal that has it does not need `on_transactional_id`.
         request_key: The only field of the request that `whole` and `on_transactional_id` read, if there is only one.
@@ -75,6 +76,7 @@ class Permission(NamedTuple):
     on_transactional_id: Operation | None = None
     instead: Need | None = None
     request_key: str = ""
+    configs_flag: str = ""
 
     @property
     def can_be_remembered(self) -> bool:
@@ -83,9 +85,9 @@ class Permission(NamedTuple):
         return self.each is not None and bool(self.each.key) and (bool(self.request_key) or not reads_request)
 
 
-def on_cluster(operation: Operation) -> Permission:
+def on_cluster(operation: Operation, *, configs_flag: str = "") -> Permission:
     need = ((operation, ResourceKind.CLUSTER, CLUSTER),)
-    return Permission(lambda _: need)
+    return Permission(lambda _: need, configs_flag=configs_flag)
 
 
 def on_group(operation: Operation) -> Permission:

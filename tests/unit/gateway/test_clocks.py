@@ -2,16 +2,36 @@
 
 from __future__ import annotations
 
+import json
+from types import SimpleNamespace
 from typing import Any
 
-from flyq.gateway.rest.clocks import blame_clocks
+import pytest
+
+from flyq.gateway.rest.clocks import ClockFindings, blame_clocks
+from flyq.gateway.rest.cluster import RestCluster
+from flyq.gateway.rest.groups import group_path
+from flyq.model.messages import broker as b
+from flyq.model.messages import cluster as c
+from flyq.model.messages import history as h
+from flyq.model.messages import offset as o
 from flyq.model.reports.clock_skew import ClockSkew, clock_skews
+from flyq.protocol import apis
+from tests.support.cli.doctor import about
 
 NOW = 1_800_000_000_000
+AHEAD = ClockSkew(3, 1, 600_000)
+NOTICE = "broker 3", "clock", "its clock is 10 m 0 s ahead of that of broker 1"
 
 
-def group(name: str, seconds: float, *, late: bool = True) -> dict[str, Any]:
-    return {"group": name, "path": name, "lag_seconds": seconds, "late": late, "partitions": 1}
+def part(name: str, seconds: int, status: str = "late") -> h.GroupTrend:
+    return h.GroupTrend(name.encode(), partitions=1, lag=1, lag_ms=seconds * 1000, statuses={"t": status})
+
+
+def blame(by_leader: dict[int, list[h.GroupTrend]], *skews: ClockSkew, partitions: int = 1) -> ClockFindings:
+    groups = dict.fromkeys(it.group for parts in by_leader.values() for it in parts)
+    rows = [{"group": it.decode(), "path": group_path(it), "late": True, "partitions": partitions} for it in groups]
+    return blame_clocks(rows, by_leader, skews)
 
 
 def test_the_broker_that_differs_from_most_is_named() -> None:
@@ -25,14 +45,87 @@ def test_a_slow_response_or_an_unknown_time_is_no_skew() -> None:
     assert clock_skews({}, 0) == []
 
 
+@pytest.mark.parametrize(
+    ("by_leader", "skew"),
+    [
+        pytest.param({1: [part("g", 601)], 2: [], 3: []}, AHEAD, id="on a leader with the right time"),
+        pytest.param({1: [part("g", 400)], 2: [], 3: [part("g", 601)]}, AHEAD, id="also on such a leader"),
+        pytest.param({1: [], 2: [], 3: [part("g", 901)]}, AHEAD, id="also by the right time"),
+        pytest.param({1: [], 2: [], 3: [part("g", 400)]}, AHEAD, id="by less than the skew"),
+        pytest.param({1: [], 2: [], 3: [part("g", 200)]}, ClockSkew(3, 1, 100_000), id="by its time in the log"),
+        pytest.param({1: [], 2: [], 3: [part("g", 601)]}, ClockSkew(3, 1, -600_000), id="although the clock is behind"),
+        pytest.param({1: [], 3: [part("g", 601)]}, AHEAD, id="if either of two clocks can be wrong"),
+    ],
+)
+def test_a_group_stays_late(by_leader: dict[int, list[h.GroupTrend]], skew: ClockSkew) -> None:
+    [row], problems, notices = blame(by_leader, skew)
+    assert (row["late"], problems, notices) == (True, [], [("broker 3", "clock", skew.observation)])
+
+
 def test_a_clock_is_only_a_notice_unless_it_explains_a_problem() -> None:
-    groups = [group("on time", 601, late=False), group("stuck", 7_200)]
-    notice = "broker 3", "clock", "its clock is 10 m 0 s ahead of that of broker 1"
-    assert blame_clocks(groups, [ClockSkew(3, 1, 600_000)]) == (groups, [], [notice])
-    assert blame_clocks([group("g", 601)], [ClockSkew(3, 1, -600_000)]).problems == []
+    assert blame({1: [], 2: [], 3: [part("g", 601, "used-once")]}, AHEAD)[1:] == ([], [NOTICE])
+    assert blame({1: [], 2: [], 3: [part("g", 601)]}, AHEAD, partitions=0)[1:] == ([], [NOTICE])
 
 
 def test_a_clock_replaces_only_the_problems_that_it_explains() -> None:
-    groups, [problem], notices = blame_clocks([group("g", 601), group("stuck", 7_200)], [ClockSkew(3, 1, 600_000)])
-    assert [row["late"] for row in groups] == [False, True] and notices == []
-    assert problem[:2] == ("broker 3", "clock") and problem[2].endswith("can explain the lag of group g")
+    by_leader = {1: [part("g", 2, "on-time")], 2: [], 3: [part("g", 598), part("stuck", 7_200)], 4: [], 5: []}
+    other = ClockSkew(4, 1, 600_000)
+    groups, problems, notices = blame(by_leader, AHEAD, other)
+    assert [(row["group"], row["late"]) for row in groups] == [("g", False), ("stuck", True)]
+    assert problems == [("broker 3", "clock", f"{NOTICE[2]}, which can explain the lag of group g")]
+    assert notices == [("broker 4", "clock", other.observation)]
+
+
+class Brokers:
+    """Three brokers. The third is ten minutes ahead, and has another setting."""
+
+    def __init__(self, lags: dict[int, list[h.GroupTrend]]) -> None:
+        self.lags = lags
+        self.history_request = h.DescribeHistoryRequest()
+
+    async def __call__(self, request: Any, api: Any, message: Any, broker: int | None = None) -> tuple[Any, bytes]:
+        if api is apis.DESCRIBE_CLUSTER:
+            brokers = [c.BrokerDescription(broker_id=number, host="h", port=1) for number in (1, 2, 3)]
+            return SimpleNamespace(controller=1, brokers=brokers, transactional_ids=0), b""
+        if api is apis.LIST_GROUPS:
+            groups = [o.GroupListing(it.group, partitions=1) for parts in self.lags.values() for it in parts]
+            return SimpleNamespace(groups=groups, more=False), b""
+        return SimpleNamespace(partitions=[], next_page=None), b""
+
+    async def broadcast(self, request: Any, api: Any, message: Any, brokers: Any = None) -> dict[int, Any]:
+        if api is apis.DESCRIBE_BROKER:
+            return {number: self._describe(number, message) for number in (1, 2, 3)}
+        self.history_request = message
+        return {it: h.DescribeHistoryResponse(it, 2_000, 20_000, groups=self.lags.get(it, [])) for it in (1, 2, 3)}
+
+    def _describe(self, broker: int, message: b.DescribeBrokerRequest) -> b.DescribeBrokerResponse:
+        value = "6" if broker == 3 else "1"
+        settings = {"kafka.num_partitions": b.SettingInfo(value, value if message.setting_values else None)}
+        return about(wall_ms=NOW + (600_000 if broker == 3 else 0), settings=settings if message.settings else {})
+
+
+async def get(brokers: Any, route: str, **query: str) -> Any:
+    response = await getattr(RestCluster(brokers, lambda: NOW), route)(SimpleNamespace(query=query))
+    return json.loads(response.body)
+
+
+async def test_the_health_report_keeps_a_group_that_is_late_on_another_broker() -> None:
+    health = await get(Brokers({1: [part("stuck", 601)], 3: [part("healthy", 601)]}), "health", lag="1")
+    assert [(it["what"], it["code"]) for it in health["reasons"]] == [
+        ("broker 3", "clock"),
+        ("group stuck", "consumer-lag"),
+    ]
+    assert {it["group"]: it["late"] for it in health["lagging"]} == {"stuck": True, "healthy": False}
+
+
+async def test_differences_leave_the_cluster_healthy() -> None:
+    assert await get(Brokers({}), "health") == {"healthy": True, "reasons": [], "counts": {}}
+    health = await get(Brokers({}), "health", lag="1")
+    assert health["healthy"] and [it["code"] for it in health["notices"]] == ["settings-differ", "clock"]
+    assert health["notices"][0]["reason"].startswith("kafka.num_partitions is 1 on broker 1, 2, but 6 on broker 3; ")
+
+
+async def test_older_brokers_get_a_time_instead_of_a_duration() -> None:
+    brokers = Brokers({})
+    await get(brokers, "history", last="10")
+    assert (brokers.history_request.last_ms, brokers.history_request.since_ms) == (10_000, NOW - 10_000)

@@ -18,6 +18,7 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopicId
+from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages import index as i
@@ -334,6 +335,25 @@ def test_health_details_are_for_operators_only() -> None:
         reply = world.send_request(apis.DESCRIBE_LOGS, m.DescribeLogsRequest())
         assert isinstance(reply, Reply)
         assert reply.message.health == health  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize("remote", [False, True])
+@pytest.mark.parametrize(
+    ("operations", "scopes", "gets_values"),
+    [
+        ((OP.DESCRIBE,), (), False),
+        ((OP.DESCRIBE, OP.DESCRIBE_CONFIGS), (), True),
+        ((OP.DESCRIBE, OP.DESCRIBE_CONFIGS), (OP.DESCRIBE,), False),
+    ],
+)
+def test_the_values_of_broker_settings_need_describe_configs(
+    operations: tuple[Operation, ...], scopes: tuple[Operation, ...], gets_values: bool, remote: bool
+) -> None:
+    world = World(*(allow(operation, KIND.CLUSTER, "*") for operation in operations))
+    message = b.DescribeBrokerRequest(settings=True, setting_values=True)
+    request = ServiceRequest(Peer(principal=ANN, scopes=scopes), message)
+    world.guard.authorize(OPERATIONS[type(message)], request, world._handle, remote)
+    assert [it.message for it in world.reached] == [b.DescribeBrokerRequest(settings=True, setting_values=gets_values)]
 
 
 def test_listings_contain_only_visible_groups() -> None:

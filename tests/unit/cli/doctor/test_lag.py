@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+from typing import Any
+
 import pytest
 
-from flyq.cli.doctor.facts import Facts
+from flyq.cli.doctor.facts import Facts, _record_readers
 from flyq.cli.doctor.lag import group_lag, reported_by_leaders
-from flyq.model.messages.history import GroupTrend
+from flyq.model.messages.history import GroupPartitionReport, GroupTrend
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reports.lag_rows import PartitionLag
 
@@ -71,3 +74,27 @@ def test_leaders_judge_the_lag_in_a_topic_that_may_not_be_read(
     assert list(reported_by_leaders(facts)) == []
     facts.unreadable_topics = {"t"}
     assert [finding.seen for finding in reported_by_leaders(facts)] == expected
+
+
+@pytest.mark.parametrize(("age_seconds", "count"), [(900.0, 0), (1.0, 1)], ids=["warning", "information"])
+def test_only_a_warning_about_a_readable_topic_replaces_that_of_the_leaders(age_seconds: float, count: int) -> None:
+    facts = Facts(
+        groups=[GroupListing(b"g", partitions=2)],
+        lagging=[late(0, seconds=None), PartitionLag(b"g", "readable", 0, 5, 1, age_seconds)],
+        group_partitions=[GroupPartitionReport(b"g", "readable", 0, wait_seconds=900.0)],
+        consumer_groups=[GroupTrend(b"g", 2, 1_001, 900_000)],
+        unreadable_topics={"t"},
+    )
+    assert len(list(reported_by_leaders(facts))) == count
+
+
+@pytest.mark.parametrize(
+    ("age_ms", "initial", "is_recent"), [(5, False, True), (5, True, False), (90_000, False, False)]
+)
+def test_the_readers_of_a_group_are_recorded(age_ms: int, initial: bool, is_recent: bool) -> None:
+    facts = Facts(now_ms=1_000_000)
+    member = SimpleNamespace(member=b"a", assigned=[(7, 1), (8, 0)])
+    commit = SimpleNamespace(time_ms=facts.now_ms - age_ms, initial=initial)
+    group: Any = SimpleNamespace(group=b"g", members=[member], offsets=[commit])
+    _record_readers(facts, group, {7: "t"})
+    assert (facts.owners, b"g" in facts.recently_committed) == ({b"g": {"t-1": b"a"}}, is_recent)
