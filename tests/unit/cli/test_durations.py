@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.cli.common.durations import option_duration_ms
+from flyq.cli.worker.command import _duration_ms
 
 
 @pytest.mark.parametrize(
@@ -26,3 +27,9 @@ def test_a_plain_number_causes_a_warning(capsys, text, unit, duration_ms, meanin
 def test_zero_and_units_cause_none(capsys, text) -> None:
     option_duration_ms("--for", text)
     assert capsys.readouterr() == ("", "")
+
+
+def test_the_warning_of_a_worker_starts_with_its_released_text(capsys) -> None:
+    assert _duration_ms("--max-outage", "3600") == 3_600
+    released = "flyq: warning: --max-outage 3600 has no unit, so it means milliseconds; write 3600ms or 3600s"
+    assert capsys.readouterr().err == f"{released}. It was read as 3.6s\n"

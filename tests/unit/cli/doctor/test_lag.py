@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
+from flyq.cli.doctor.command import findings
 from flyq.cli.doctor.facts import Facts, _record_readers
 from flyq.cli.doctor.lag import group_lag, reported_by_leaders
-from flyq.model.messages.history import GroupPartitionReport, GroupTrend
+from flyq.model.messages.history import GroupPartitionReport, GroupTrend, JobCounts
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reports.lag_rows import PartitionLag
 
@@ -98,3 +99,30 @@ def test_the_readers_of_a_group_are_recorded(age_ms: int, initial: bool, is_rece
     group: Any = SimpleNamespace(group=b"g", members=[member], offsets=[commit])
     _record_readers(facts, group, {7: "t"})
     assert (facts.owners, b"g" in facts.recently_committed) == ({b"g": {"t-1": b"a"}}, is_recent)
+
+
+def test_a_group_without_members_needs_consumers_if_several_partitions_are_late() -> None:
+    trend = GroupTrend(b"g", 2, 2_000, 900_000, statuses={"t": "late"})
+    [finding] = group_lag(Facts(lagging=[late(0), late(1)], consumer_groups=[trend], recently_committed={b"g"}))
+    assert "start consumers" in finding.advice
+
+
+@pytest.mark.parametrize(
+    ("offsets", "jobs", "lag_ms", "fails"),
+    [
+        pytest.param(1, None, 900_000, True, id="late"),
+        pytest.param(0, None, 900_000, False, id="never commits"),
+        pytest.param(1, JobCounts(), 900_000, False, id="a queue"),
+        pytest.param(1, None, 1_000, False, id="a record that is dated ahead"),
+    ],
+)
+def test_a_login_that_may_not_read_fails_for_the_same_groups_as_others(
+    offsets: int, jobs: JobCounts | None, lag_ms: int, fails: bool
+) -> None:
+    facts = Facts(
+        groups=[GroupListing(b"g", partitions=offsets)],
+        lagging=[PartitionLag(b"g", "t", 0, 5, 1_000, None, jobs)],
+        consumer_groups=[GroupTrend(b"g", 1, 1_000, lag_ms, statuses={"t": "late"})],
+        unreadable_topics={"t"},
+    )
+    assert any(it.is_problem and it.code == "consumer-lag" for it in findings(facts)) == fails

@@ -152,3 +152,8 @@ def test_the_problems_of_hidden_topics_are_counted() -> None:
 def test_only_a_check_that_needs_more_than_describe_is_skipped_without_a_problem(denial: str, fails: bool) -> None:
     [finding] = not_permitted(Facts(denied={denial: {"a check"}}))
     assert finding.is_problem == fails
+
+
+def test_no_denial_is_only_information_if_the_cluster_was_not_checked() -> None:
+    [finding] = not_permitted(Facts(denied={"User:cron may not read topic orders": {"cluster"}}))
+    assert finding.is_problem

@@ -11,9 +11,9 @@ from flyq.app.config import load_config
 from flyq.app.config_comparison import compared_settings
 from flyq.broker.monitoring.compared_settings import digest, settings_in_effect
 from flyq.broker.settings import BrokerSettings
+from flyq.cli.doctor import command
 from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.cli.doctor.finding import INFO, Finding
-from flyq.cli.doctor.settings import differences
 from flyq.model.limits import OFFSETS_RETENTION_MS
 from flyq.model.messages.broker import SettingInfo
 from tests.support.cli.doctor import about
@@ -28,7 +28,8 @@ def setting(value: str, inherited: bool = False) -> SettingInfo:
 def findings(*brokers: _Settings | None) -> list[Finding]:
     """None stands for a broker that has not responded."""
     described = [None if settings is None else about(settings=settings) for settings in brokers]
-    return list(differences(Facts(brokers={number: BrokerFacts(it) for number, it in enumerate(described, 1)})))
+    facts = Facts(brokers={number: BrokerFacts(it) for number, it in enumerate(described, 1)})
+    return [finding for finding in command.findings(facts) if finding.code == "settings-differ"]
 
 
 def configured(flags: dict[str, Any]) -> _Settings:
