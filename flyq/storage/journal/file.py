@@ -26,6 +26,8 @@ PENDING_FILE = "append-journal.pending"
 MIN_JOURNAL_BYTES = 128 * KIB
 _FREE_SPACE_DIVISOR = 50
 """The journal takes at most 2% of the free space, so that the default disk reserve has room for its replay (S7)."""
+_ZEROS_PER_WRITE = 256 * KIB
+"""A buffer for a whole slice would add up to 8 MiB to the broker's memory."""
 
 
 class JournalFile:
@@ -58,11 +60,11 @@ class JournalFile:
         # Unlike fallocate, written zeros leave no file system metadata for later flushes to update.
         written, pace = 0, SliceSize()
         while size - written > pace.bytes:
-            file.write_at(written, bytes(pace.bytes))
+            _write_zeros(file, written, pace.bytes)
             written += pace.bytes
             pace.flush(file)
             yield None
-        file.write_at(written, bytes(size - written))
+        _write_zeros(file, written, size - written)
         for position in (0, size - BLOCK):
             file.write_at(position, encode_header(nonce, size))
         file.write_at(*space.next_group(()))
@@ -82,8 +84,7 @@ class JournalFile:
         """
         assert self._file is not None
         try:
-            if erase[1]:
-                self._file.write_at(erase[0], bytes(erase[1]))
+            _write_zeros(self._file, *erase)
             self._file.write_at(position, group)
         except OSError as error:
             if not is_full(error):
@@ -155,3 +156,8 @@ class JournalFile:
     def _rename(self, source: str, target: str) -> None:
         self._fs.rename(source, target)
         self._fs.sync_dir(self.data_dir)
+
+
+def _write_zeros(file: OverwritableFile, position: int, size: int) -> None:
+    for done in range(0, size, _ZEROS_PER_WRITE):
+        file.write_at(position + done, bytes(min(_ZEROS_PER_WRITE, size - done)))
