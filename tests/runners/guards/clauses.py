@@ -11,8 +11,9 @@ import copy
 import functools
 import importlib
 import inspect
+import itertools
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
@@ -83,6 +84,19 @@ class Switch:
             if mutant is not None and (other := choose(values[:position] + values[position + 1 :])) != original:
                 self.differing.add(mutant)
                 result = other if mutant == self.active else result
+        return result
+
+    def quantifier(self, original: Callable[[Any], bool], mutant: int, values: Iterable[Any]) -> bool:
+        """Return `any` or `all` of the values. `mutant` exchanges the two."""
+        if mutant == self.active:
+            return all(values) if original is any else any(values)
+        rest = iter(values)
+        first = [bool(value) for value in itertools.islice(rest, 1)]
+        result = original(itertools.chain(first, rest))
+        # Both agree on equal values. The values after an early end stay unevaluated, so they may be unequal.
+        has_ended_early = result is (original is any)
+        if not first or has_ended_early:
+            self.differing.add(mutant)
         return result
 
     def instrument(self, guard: Guard) -> None:
@@ -171,10 +185,8 @@ class _Rewriter(ast.NodeTransformer):
         return self._condition(node, ()) if has_test or isinstance(node.op, ast.And) else self.generic_visit(node)
 
     def visit_Call(self, node: ast.Call) -> ast.AST:
-        if _is_call(node, "any", "all") and isinstance(generator := node.args[0], ast.GeneratorExp):
-            generator.generators = [self.visit(loop) for loop in generator.generators]
-            generator.elt = self._condition(generator.elt, ())
-            return node
+        if _is_call(node, "any", "all"):
+            return self._quantifier(node)
         if not _is_call(node, "min", "max") or len(node.args) < 2 or any(type(it) is ast.Starred for it in node.args):
             return self.generic_visit(node)
         mutants = tuple(
@@ -182,6 +194,16 @@ class _Rewriter(ast.NodeTransformer):
             for value in node.args
         )
         return _call("bound", node, node.func, ast.Constant(mutants), *map(self.visit, node.args))
+
+    def _quantifier(self, node: ast.Call) -> ast.expr:
+        mutant = self._add(node, "uses all" if node.func.id == "any" else "uses any")
+        values = node.args[0]
+        if isinstance(values, ast.GeneratorExp):
+            values.generators = [self.visit(loop) for loop in values.generators]
+            values.elt = self._condition(values.elt, ())
+        else:
+            values = self.visit(values)
+        return _call("quantifier", node, node.func, ast.Constant(mutant), values)
 
     def _condition(self, node: ast.expr, forced: tuple[bool, ...] | None = None) -> ast.expr:
         """Add a mutant for each value in `forced`, and one that removes each operand of an `and` or an `or`.

@@ -96,3 +96,13 @@ async def test_a_checkpoint_names_the_last_published_rows_and_their_valid_tokens
     await publisher._commit([Row(1, UUID(int=1), "t", None, b"", None), Row(2, None, "t", None, b"", None)])
     await publisher._commit([])
     assert [call.args[0][:2] for call in writer.commit.await_args_list] == [([1, 2], [UUID(int=1)])] * 2
+
+
+async def test_a_checkpoint_applies_if_only_some_of_its_rows_are_in_the_range(monkeypatch):
+    async def checkpoints(client, name):
+        yield checkpoint(3, 4, location="there")
+
+    monkeypatch.setattr(module, "checkpoints", checkpoints)
+    table = Table(4, 5)
+    await publisher_of(table).start(checkpoint(location="there"), "here")
+    assert table.ids == [5]

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.records.header import iter_headers
-from flyq.records.object_format import DamagedObject, ObjectWriter, UnknownVersion, check_block, parse_index
+from flyq.records.object_format import DamagedObject, ObjectWriter, UnknownVersion, check_block, parse_index, read_index
 from tests.fuzz.target import seal_end
 from tests.support.storage.remote_objects import encoded, stored_batch
 
@@ -82,3 +82,62 @@ def test_gaps_partial_batches_and_unknown_outcomes_are_refused(second):
     writer.add(stored_batch(0), None)
     with pytest.raises(ValueError, match="offset 1"):
         writer.add(second, None)
+
+
+def index_of(data, *, short_read=None):
+    """Return the index and the length of each read. The read with the number `short_read` lacks its first byte."""
+    lengths = []
+
+    def read(length, position):
+        assert 0 <= position <= position + length <= len(data)
+        lengths.append(length)
+        return data[position + (len(lengths) == short_read) : position + length]
+
+    return read_index(read, len(data)), lengths
+
+
+def large_object(blocks):
+    return encoded([stored_batch(n, size=3000) for n in range(blocks)], 1)
+
+
+@pytest.mark.parametrize("aborted", [0, 1, 600])
+def test_an_index_is_found_without_its_row(aborted):
+    made = encoded([stored_batch(n, producer=n % 2) for n in range(2 * aborted + 1)], 20_000)
+    data = bytes(made.data)
+    assert index_of(data)[0] == data[made.size :]
+    for damaged in (data[:-1], data[1:], data[:5], b""):
+        with pytest.raises(DamagedObject):
+            index_of(damaged)
+
+
+@pytest.mark.parametrize(("blocks", "reads"), [(9, 1), (200, 2)])
+def test_only_a_long_index_needs_a_second_read_and_neither_takes_the_whole_object(blocks, reads):
+    made = large_object(blocks)
+    index, lengths = index_of(bytes(made.data))
+    assert index == made.data[made.size :] and len(lengths) == reads and sum(lengths) < made.size / 4
+
+
+@pytest.mark.parametrize(("short_read", "message"), [(1, "incomplete"), (2, "does not match")])
+def test_a_short_read_gives_no_index(short_read, message):
+    with pytest.raises(DamagedObject, match=message):
+        index_of(bytes(large_object(200).data), short_read=short_read)
+
+
+@pytest.mark.parametrize(
+    ("trailer", "error", "message"),
+    [
+        (b"\0\0\0\1\0\1FQXX", DamagedObject, "does not end with an index"),
+        (b"\0\0\0\0\0\1FQRO", DamagedObject, "does not end with an index"),
+        (b"\0\0\0\1\0\2FQRO", UnknownVersion, "format 2"),
+    ],
+    ids=["magic", "no blocks", "version"],
+)
+def test_the_trailer_is_checked_before_the_search(trailer, error, message):
+    data = bytes(large_object(1).data).replace(b"\0\0\0\1\0\1FQRO", trailer)
+    with pytest.raises(error, match=message):
+        index_of(data)
+
+
+def test_the_blocks_must_add_up_to_the_size():
+    with pytest.raises(DamagedObject, match="does not match its size"):
+        index_of(b"x" + bytes(large_object(2).data))

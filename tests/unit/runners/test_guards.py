@@ -27,6 +27,12 @@ def first(values, default):
     if (found := values.get("key")) is not None:
         return found
     return default or 0
+
+def has_large(sizes):
+    return any(size > 9 for size in sizes)
+
+def is_complete(parts):
+    return all(parts)
 """
 
 
@@ -78,3 +84,28 @@ def test_each_bound_of_a_minimum_is_omitted(sample):
     log = sample.Log()
     log.stored = 50
     assert results("Log.end", lambda: log.end) == {"": 9, "`super().limit()` is omitted from min": 50}
+
+
+@pytest.mark.parametrize(
+    ("sizes", "original", "mutated"), [([1, 10], True, False), ([10, 1], True, False), ([], False, True)]
+)
+def test_any_is_replaced_by_all(sample, sizes, original, mutated):
+    assert results("has_large", lambda: sample.has_large(sizes)) == {
+        "": original,
+        "`any((size > 9 for size in sizes))` uses all": mutated,
+    }
+
+
+def test_all_is_replaced_by_any(sample):
+    assert results("is_complete", lambda: sample.is_complete([1, 0])) == {"": False, "`all(parts)` uses any": True}
+
+
+def test_equal_values_cannot_detect_the_replacement(sample):
+    assert results("has_large", lambda: sample.has_large([1, 2])) == {"": False}
+
+
+def test_the_original_quantifier_still_ends_early(sample):
+    Switch().instrument(Guard("guard_sample.py", "has_large"))
+    sizes = iter([1, 10, 2])
+    assert sample.has_large(sizes)
+    assert list(sizes) == [2]

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from flyq.broker.services.kafka_level import KafkaLevel
+from flyq.broker.services.writes.acknowledgements import Acknowledgements
 from flyq.broker.services.writes.produce import ProduceHandler
 from flyq.metadata.image.image import PartitionState, TopicState
 from flyq.model.acks import ACKS_ALL, ACKS_LEADER, ACKS_NONE
@@ -19,10 +20,14 @@ REPLICATED, UNREPLICATED = (1, 2, 3), (1,)
 
 
 class SampledWrite:
-    """A request for two partitions. `marks` has the stages that it has recorded."""
+    """A request for two partitions. `marks` has the stages that it has recorded.
 
-    def __init__(self, world, make_partition, replicas, acks=ACKS_ALL, *, responds_later=True, **config):
-        states = tuple(PartitionState(1, number, replicas, replicas, (), 1, 1, 0) for number in range(2))
+    `second` gives the second partition other replicas.
+    """
+
+    def __init__(self, world, make_partition, replicas, acks=ACKS_ALL, *, responds_later=True, second=None, **config):
+        assignments = enumerate((replicas, second or replicas))
+        states = tuple(PartitionState(1, number, brokers, brokers, (), 1, 1, 0) for number, brokers in assignments)
         world.topics["orders"] = TopicState("orders", 1, {}, states)
         self.flushes = world.logs.when_flushed.__self__
         self.partitions = [make_partition(1, number, **config) for number in range(2)]
@@ -83,3 +88,16 @@ async def test_a_write_that_waits_for_a_validator_is_not_timed(world, make_parti
     write = SampledWrite(world, make_partition, REPLICATED, responds_later=False, validators="key-required")
     await write.reply
     assert write.marks == []
+
+
+async def test_one_replicated_partition_is_enough_to_time_replication(world, make_partition):
+    write = SampledWrite(world, make_partition, UNREPLICATED, second=REPLICATED, flush_policy="interval")
+    await write.acknowledge()
+    assert write.marks == ["append", "replicate"]
+
+
+async def test_one_queued_append_keeps_a_request_from_being_timed(world):
+    marks = []
+    writes = [SimpleNamespace(queued=queued, waiting_request=None) for queued in (None, "append")]
+    Acknowledgements(world.logs).start_timing(SimpleNamespace(writes=writes), SimpleNamespace(mark=marks.append))
+    assert marks == []

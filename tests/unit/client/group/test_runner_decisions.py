@@ -135,6 +135,12 @@ def test_outages_fill_a_run_only_if_they_leave_no_room(count, has_room, is_full)
     assert runner._is_full_of_outages() is is_full
 
 
+def test_one_record_without_an_outage_will_make_room():
+    items, running = {WAITING: [SimpleNamespace(outage=Outage(1))]}, [SimpleNamespace(outage=None)]
+    runner = runner_with(Runner, items=items, running=running, scheduler=SimpleNamespace(has_room=False))
+    assert not runner._is_full_of_outages()
+
+
 @pytest.mark.parametrize("has_rebalance", [False, True])
 @pytest.mark.parametrize(
     ("revoked", "running", "is_drained", "is_given_up"),

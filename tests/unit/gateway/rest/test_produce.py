@@ -1,10 +1,13 @@
 """An HTTP produce request is refused before it writes, and asks the broker for nothing that it does not need."""
 
+import json
 import threading
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
 
+from flyq.gateway.rest.produce import RestProduce
 from flyq.gateway.rest.produce_input import parse_records
 from flyq.model import limits
 from flyq.model.errors import UnknownTopic
@@ -59,3 +62,20 @@ async def test_only_a_small_body_is_parsed_on_the_event_loop(server, monkeypatch
 async def test_only_a_plugin_partitioner_has_a_status(server, partitioner, topics):
     await post(server, partitioner=partitioner)
     assert list(server.partitioners) == topics
+
+
+def plan_of(*records):
+    """Plan a write at the time 5000, to a topic whose records expire after a second."""
+    produce = SimpleNamespace(_wall_ms=lambda: 5000, _expiry_ms=lambda topic: 1000)
+    partitions = [m.PartitionInfo(0, 1, 1, [1], [1])]
+    topic = m.TopicInfo(name="t", topic_id=7, partitions=partitions, max_message_bytes=10**6)
+    body = SimpleNamespace(data=bytearray(json.dumps({"records": records}).encode()))
+    return RestProduce._plan(produce, body, topic, False)
+
+
+def test_one_expired_record_among_current_ones_is_warned_of():
+    assert plan_of({"value": "v"}, {"value": "v", "timestamp": 1}).warning
+
+
+def test_one_hashed_key_among_other_records_counts():
+    assert plan_of({"value": "v"}, {"value": "v", "key": "k"}).hashes_keys

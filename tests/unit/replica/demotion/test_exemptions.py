@@ -6,7 +6,7 @@ from flyq.metadata.image.image import MetadataImage, PartitionState, Reassignmen
 from flyq.model.limits import KIB, MIB
 from flyq.replica.demotion.delay_comparison import DelayComparison
 from flyq.replica.demotion.delay_report import DelayReport
-from flyq.replica.demotion.exemptions import PeakTraffic, catching_up, is_moving_replicas, is_overloaded
+from flyq.replica.demotion.exemptions import PeakTraffic, _is_busiest, catching_up, is_moving_replicas, is_overloaded
 
 
 def image_with(replicas, isr, reassignment=None):
@@ -32,3 +32,14 @@ def test_a_reassignment_burdens_the_leader_and_the_new_replica():
 def test_only_many_writes_explain_the_slow_disk_of_the_busiest_broker(load, is_exempt):
     reports = {1: DelayReport(flush=1.0, **load), 2: DelayReport(), 3: DelayReport()}
     assert is_overloaded(DelayComparison(1, reports, None), PeakTraffic()) == is_exempt
+
+
+def test_one_reassignment_among_several_partitions_is_enough():
+    image = image_with((1, 2), (1,), Reassignment((1,), (2,)))
+    image.topics_by_id[2] = image_with((1, 2), (1, 2)).topics_by_id[1]
+    assert is_moving_replicas(image, 1)
+
+
+def test_a_broker_is_not_the_busiest_if_one_other_has_as_much_load():
+    reports = {1: DelayReport(flush=1.0, produced=10 * MIB), 2: DelayReport(produced=10 * MIB), 3: DelayReport()}
+    assert not _is_busiest(DelayComparison(1, reports, None))

@@ -13,9 +13,8 @@ from flyq.client.backup.storage import LocalStorage
 from flyq.model.errors import CorruptState, UnknownTopic, UsageError
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.records.builder import hole_batch
-from flyq.records.object_format import DamagedObject, read_index
 from tests.support.backup.remote_store import LOG, Store, offsets, run
-from tests.support.storage.remote_objects import encoded, stored_batch
+from tests.support.storage.remote_objects import stored_batch
 
 
 @pytest.fixture
@@ -23,16 +22,6 @@ def store(tmp_path):
     store = Store(tmp_path)
     store.describe()
     return store
-
-
-@pytest.mark.parametrize("aborted", [0, 1, 600])
-def test_an_index_is_found_without_its_row(aborted):
-    made = encoded([stored_batch(n, producer=n % 2) for n in range(2 * aborted + 1)], 20_000)
-    data = bytes(made.data)
-    assert read_index(lambda length, at: data[at : at + length], len(data)) == data[made.size :]
-    for damaged in (data[:-1], data[1:], data[:5], b""):
-        with pytest.raises(DamagedObject):
-            read_index(lambda length, at, damaged=damaged: damaged[at : at + length], len(damaged))
 
 
 def test_overlaps_are_restored_once_and_gaps_are_named(store):
@@ -368,3 +357,17 @@ def test_a_log_without_a_description_joins_only_a_topic_that_lacks_its_partition
     with pytest.raises(UsageError, match="no description of c/1"):
         store.plan()
     assert [it.end_offset for it in store.plan("t").partitions["t"]] == [2]
+
+
+def test_a_transaction_in_one_of_several_partitions_is_warned_of(store):
+    store.describe(partitions=2)
+    store.add(0, 1, producer=2)
+    store.plan()
+    assert store.warned("a transaction is left out")
+
+
+def test_a_chosen_topic_may_have_a_log_without_objects(store):
+    store.add(0, 2)
+    for log in LOG, "c/1/1-bb":
+        store.describe(log, partitions=2)
+    assert [it.end_offset for it in store.plan(topics={"c/1": "t"}).partitions["t"]] == [2, 0]

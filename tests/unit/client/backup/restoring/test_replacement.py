@@ -23,6 +23,6 @@ def test_a_topic_that_has_had_records_is_replaced_only_on_request(options, expec
 
 def test_a_standby_does_not_replace_another_topic_that_has_taken_the_name():
     plan = plan_with(["orders"], standby=True)
-    plan.replaced.append(TOPIC)
+    plan.replaced += [TOPIC, ExportedTopic("payments", 5, 0, 1, 1, {})]
     assert plan.may_replace(TOPIC)
     assert not plan.may_replace(ExportedTopic("orders", 9, 0, 1, 1, {}))

@@ -98,3 +98,13 @@ def test_the_replication_factor(factor, old_brokers, expected, is_reported):
 )
 def test_records_that_retention_would_delete_are_reported(configs, timestamp, expected):
     assert warns(planned(configs=configs, timestamp=timestamp), "older than retention.ms") == expected
+
+
+@pytest.mark.parametrize(("timestamps", "expected"), [([NOW_MS, 0], True), ([], False)])
+def test_one_partition_with_old_records_is_enough_for_the_warning(timestamps, expected):
+    files = [DataFile("1-0-0-0000000000000000.batches", 0, 1, timestamp) for timestamp in timestamps]
+    partitions = [PartitionBackup(0, []), *(PartitionBackup(0, [file]) for file in files)]
+    source = ClusterMetadata("source", brokers=1, topics=[replace(SAVED, partitions=len(partitions))])
+    manifest = Manifest(BACKUP_ID, 0, source, {"t": partitions})
+    plan = RestorePlan(manifest, ClusterMetadata("target", brokers=1), RestoreOptions(), "", NOW_MS)
+    assert warns(plan, "older than retention.ms") == expected
