@@ -4,7 +4,7 @@ import pytest
 
 from flyq.records.key_mismatch import hash_of, mismatch_warning
 from flyq.records.key_sample import KeySample
-from flyq.records.partitioner import DEFAULT_PARTITIONER
+from flyq.records.partitioner import DEFAULT_PARTITIONER, KAFKA_FNV1A_REFERENCE, KAFKA_MURMUR2
 from tests.support.storage.placed_keys import placed_keys
 
 
@@ -47,3 +47,28 @@ def test_an_option_for_one_write_is_advised_first():
 
 def test_few_keys_may_match_by_chance():
     assert "by chance" in mismatch_warning(sample_of("kafka-crc32", keys=6), "t", "")
+
+
+def test_keys_that_no_hash_explains_give_no_warning():
+    sample = KeySample(3)
+    for partition, batch in enumerate(placed_keys("kafka-crc32", partitions=3)):
+        sample.add((partition + 1) % 3, batch)
+    assert sample.other_hash(KAFKA_MURMUR2) is None
+
+
+@pytest.mark.parametrize(
+    ("other", "own_keys", "other_keys", "is_named"),
+    [(DEFAULT_PARTITIONER, 60, 20, False), (DEFAULT_PARTITIONER, 20, 60, True), ("kafka-crc32", 60, 20, True)],
+)
+def test_the_default_hash_is_named_only_if_it_has_placed_more_keys(other, own_keys, other_keys, is_named):
+    sample = sample_of(KAFKA_MURMUR2, own_keys)
+    sample.merge(sample_of(other, other_keys))
+    found = sample.other_hash(KAFKA_MURMUR2)
+    assert (found and found.name) == (other if is_named else None)
+
+
+def test_both_forms_of_fnv1a_are_one_hash_with_two_partitions():
+    sample = KeySample(2)
+    for partition, batch in enumerate(placed_keys(KAFKA_FNV1A_REFERENCE, partitions=2)):
+        sample.add(partition, batch)
+    assert sample.other_hash(KAFKA_FNV1A_REFERENCE) is None

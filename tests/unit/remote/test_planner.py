@@ -122,3 +122,28 @@ def test_the_size_limit_applies_without_a_time_limit():
 )
 def test_only_a_local_limit_that_is_exceeded_evicts(limits, due):
     assert planner.local_limit_offset(tiers([30], [0, 10, 20, 30, 40], timestamp=NOW - 2 * HOUR, **limits)) == due
+
+
+@pytest.mark.parametrize("uploaded", [[], [16]], ids=["no object", "an object from the future"])
+def test_a_low_disk_does_not_wait_without_a_recent_upload(uploaded):
+    base = sum(uploaded)
+    low = tiers(uploaded, [base, base + 1], uploaded_ms=NOW + 1, disk_low=True)
+    assert UploadPlanner().next_upload(low._replace(segments=[SegmentInfo(base, base + 1, 64 * 1024, NOW, False)]))
+
+
+@pytest.mark.parametrize("local_ms", [-1, 1])
+def test_an_object_is_no_larger_than_a_segment(local_ms):
+    small = tiers([], [0, 2, 3], timestamp=1, retention_ms=-1, local_retention_ms=local_ms, segment_bytes=2 * MIB)
+    upload = UploadPlanner().next_upload(small)
+    assert (upload.min_bytes, upload.max_bytes) == (2 * MIB, 2 * MIB)
+
+
+def test_nothing_is_uploaded_until_a_record_beyond_the_uploads_is_stable():
+    assert UploadPlanner().next_upload(tiers([16], [0, 40])._replace(last_stable_offset=16)) is None
+
+
+@pytest.mark.parametrize(("size", "next_offset"), [(4 * MIB, 20), (16 * MIB, 99)])
+def test_a_short_read_does_not_delay_the_upload_after_the_next(size, next_offset):
+    uploads = UploadPlanner()
+    uploads.found_too_little(uploads.next_upload(tiers([16], [0, 20])), size, next_offset)
+    assert uploads.next_upload(tiers([16, 32], [32, 48])) is not None

@@ -191,3 +191,12 @@ async def test_a_slow_reader_finds_its_block_unless_the_room_was_needed(world, m
     blocks._tick()
     assert download.value is not None
     assert await world.read(other, 0) == 2 and download.value is None
+
+
+async def test_damage_is_reported_only_for_its_own_log(world):
+    damaged, intact = world.add(), world.add()
+    [row] = damaged.log.objects()
+    world.backend.objects[object_name(damaged.log.prefix, row)] = bytes(row.size + row.index_size)
+    with pytest.raises(CorruptLog):
+        await world.read(damaged, 0)
+    assert [world.reader.damaged_rows(it.log.prefix) for it in (damaged, intact)] == [[row], []]

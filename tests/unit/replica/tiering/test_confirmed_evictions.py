@@ -331,3 +331,10 @@ async def test_waiting_confirmations_start_no_tasks_and_skip_deleted_objects(wor
     world.backend.running.set()
     assert all(await waiting)
     assert sum(name == object_name("p", world.rows[0]) for name, _ in world.backend.gets) < 50
+
+
+@pytest.mark.parametrize("is_current", [False, True])
+def test_only_a_current_leader_reports_its_failed_evictions(is_current):
+    made, led = driver()
+    led.eviction_failures, led.leader.is_current = 3, is_current
+    assert bool(made.eviction_problems()) == is_current

@@ -275,3 +275,44 @@ def test_records_of_an_older_epoch_do_not_continue_the_uploads():
     assert not would_reuse_offsets(bench.log, bench.uploaded(2, epochs=()))
     bench.log.advance_log_start(2)
     assert would_reuse_offsets(bench.log, bench.uploaded(2, epochs=((5, 0),)))
+
+
+def with_idle_role(bench):
+    role = bench.leader._role = Mock(produce_queue=Mock(waiting=[]), markers=Mock(unwritten=[]))
+    return role
+
+
+@pytest.mark.parametrize("obstacle", [None, "stale tail", "waiting write", "unwritten marker"])
+def test_offsets_are_skipped_only_after_everything_earlier_is_appended_and_uploaded(obstacle):
+    bench = Tiered()
+    role = with_idle_role(bench)
+    role.produce_queue.waiting = obstacle == "waiting write"
+    role.markers.unwritten = obstacle == "unwritten marker"
+    remote = bench.uploaded(3 if obstacle == "stale tail" else 9, epochs=((7, 0),))
+    assert (bench.leader._skip_uploaded_offsets(remote, bench.now) is None) == bool(obstacle)
+
+
+def test_a_long_skip_takes_several_holes_which_need_no_confirmation(monkeypatch):
+    monkeypatch.setattr("flyq.replica.tiering.leader.MAX_HOLE_OFFSETS", 3)
+    bench, ends = Tiered(), []
+    bench.shared.lease = EndlessLease(1)
+    remote = two_objects(bench).with_object(RemoteObject(4, 9, 0, 0, 100, 1, 3), ((7, 4),), False)
+    for _ in range(3):
+        bench.decide(replace(remote, skipped_to=9), confirms=False)
+        ends.append(bench.log.log_end_offset)
+    assert ends == [7, 9, 9] and bench.due() is None
+    for follower in (2, 3):
+        bench.ack(follower, 9)
+    bench.decide(replace(remote, skipped_to=9), confirms=False)
+    assert [row.end for row in bench.due(disk_low=False).rows] == [2, 4]
+
+
+@pytest.mark.parametrize(("committed", "skipped_to"), [(3, 0), (4, 4)])
+def test_a_skip_repeats_the_missing_markers_once_and_ends_when_all_is_committed(committed, skipped_to):
+    bench = Tiered(committed)
+    role = with_idle_role(bench)
+    remote = replace(bench.uploaded(4), skipped_to=4, unmarked=((8, 0, True),))
+    for _ in range(2):
+        bench.leader._skip_uploaded_offsets(remote, bench.now)
+    role.markers.repeat.assert_called_once_with(8, 0, True)
+    assert bench.leader._skipped_to == skipped_to

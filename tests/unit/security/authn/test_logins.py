@@ -24,7 +24,7 @@ from flyq.model.security import (
     User,
 )
 from flyq.security.authn.attempts import ADDRESS_BURST, BURST, INTERVAL, MAX_ENTRIES, LoginBackoff, source_network
-from flyq.security.authn.logins import COOKIE_SECONDS, Logins
+from flyq.security.authn.logins import COOKIE_SECONDS, RENEWAL_GRACE_MS, Logins
 from flyq.security.authn.principal_rules import parse_rule
 from flyq.security.authn.scram import make_credential
 from flyq.security.authn.tokens import secret_hash, token_text
@@ -98,6 +98,61 @@ def test_a_login_ends_with_its_time(cluster: Cluster) -> None:
     assert end_reason(cluster, open_ones) == {"password"}
     cluster.wall_ms = 1_900_000_000_000
     assert end_reason(cluster, open_ones) == {"password", "certificate"}
+
+
+def test_only_a_password_session_whose_time_is_over_is_renewed(cluster: Cluster) -> None:
+    password, _, certificate = sessions(cluster).values()
+    cluster.wall_ms = password.ends_ms - 1
+    assert not cluster.logins.needs_reauthentication(password)
+    cluster.wall_ms += 1
+    assert cluster.logins.needs_reauthentication(password)
+    assert not cluster.logins.needs_reauthentication(msgspec.structs.replace(password, ends_ms=0))
+    assert cluster.logins.end_reason(password) == "the session has expired"
+    cluster.wall_ms = certificate.ends_ms
+    assert not cluster.logins.needs_reauthentication(certificate)
+    assert "certificate" in cluster.logins.end_reason(certificate)
+
+
+@pytest.mark.parametrize(
+    ("credential", "late_ms", "may_wait"),
+    [
+        (Credential.PASSWORD, RENEWAL_GRACE_MS, True),
+        (Credential.OAUTH, RENEWAL_GRACE_MS - 1, True),
+        (Credential.OAUTH, RENEWAL_GRACE_MS, False),
+    ],
+)
+def test_only_an_oauth_session_has_a_limit_for_its_renewal(
+    cluster: Cluster, credential: Credential, late_ms: int, may_wait: bool
+) -> None:
+    session = Session("User:anna", credential, "anna", ends_ms=cluster.wall_ms - late_ms)
+    assert cluster.logins.may_await_renewal(session) == may_wait
+
+
+@pytest.mark.parametrize("change", [{"hash": secret_hash(b"x" * 32)}, {"expires_ms": 1}], ids=["secret", "expiry"])
+def test_a_session_ends_if_its_token_is_replaced_or_expires_earlier(cluster: Cluster, change: dict) -> None:
+    open_ones = sessions(cluster)
+    token = cluster.view.tokens["ab" * 8]
+    cluster.change(tokens={token.token_id: msgspec.structs.replace(token, **change)})
+    assert end_reason(cluster, open_ones) == {"token"}
+
+
+@pytest.mark.parametrize(
+    ("credential", "proof", "remaining_ms", "reason"),
+    [
+        (Credential.PASSWORD, 7, 1, ""),
+        (Credential.PASSWORD, 7, 0, "the previous password has expired"),
+        (Credential.PASSWORD, 6, 1, "the credential was changed"),
+        (Credential.CERTIFICATE, 7, 1, "the credential was changed"),
+    ],
+)
+def test_a_rotation_keeps_only_the_sessions_of_the_previous_password(
+    cluster: Cluster, credential: Credential, proof: int, remaining_ms: int, reason: str
+) -> None:
+    anna = cluster.view.users["anna"]
+    expires_ms = cluster.wall_ms + remaining_ms
+    rotated = msgspec.structs.replace(anna, changed_index=10, previous=anna, previous_expires_ms=expires_ms)
+    cluster.change(users={"anna": rotated})
+    assert cluster.logins.end_reason(Session("User:anna", credential, "anna", proof)) == reason
 
 
 def test_a_login_s_expiry_is_known_in_advance(cluster: Cluster) -> None:

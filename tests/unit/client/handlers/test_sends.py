@@ -1,0 +1,90 @@
+"""An attempt is confirmed only if each of its sends is stored."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from flyq.client.handlers.sends import TrackedSends, _drop_stored, close_stored
+from flyq.client.producer.batch import Batch, Delivery
+from flyq.errors import DeliveryFailed
+
+
+def delivery(topic="out", *, done=True, error=None):
+    batch = Batch(topic, 0, 0.0, 0.0)
+    batch.add(None, b"", b"", 1, False)
+    batch.done, batch.error, batch.base_offset = done, error, 0
+    return Delivery(batch, 0)
+
+
+def failed(topic="out"):
+    return delivery(topic, error=DeliveryFailed("refused"))
+
+
+def moved_apart():
+    """Return a stored and a failed record, which began in one batch."""
+    batch = delivery()._batch
+    batch.moved = [delivery(), failed()]
+    return Delivery(batch, 0), Delivery(batch, 1)
+
+
+def sends_of(*results):
+    return TrackedSends(None, False, 0.0, list(results))
+
+
+@pytest.mark.parametrize("position", range(4))
+async def test_any_failed_send_fails_the_attempt_and_names_its_topic(position):
+    results = [delivery() for _ in range(3)]
+    results.insert(position, failed("audit"))
+    sends = sends_of(*results)
+    with pytest.raises(DeliveryFailed):
+        await sends.confirm()
+    assert sends.failed_topic == "audit"
+
+
+@pytest.mark.parametrize("count", [0, 1, 3])
+async def test_stored_sends_confirm_the_attempt(count):
+    sends = sends_of(*(delivery() for _ in range(count)))
+    await sends.confirm()
+    assert sends._is_closed and sends.failed_topic is None
+
+
+async def test_a_task_that_the_handler_left_behind_may_still_send():
+    sends = sends_of()
+    asyncio.get_running_loop().call_soon(sends.add, failed())
+    with pytest.raises(DeliveryFailed):
+        await sends.confirm()
+
+
+async def test_a_stored_record_does_not_stand_for_one_that_was_moved_elsewhere():
+    stored, refused = moved_apart()
+    with pytest.raises(DeliveryFailed):
+        await sends_of(delivery(), refused, stored, delivery()).confirm()
+
+
+@pytest.mark.parametrize("unknown", [lambda: delivery(done=False), failed, SimpleNamespace])
+def test_only_the_sends_after_the_last_one_that_is_not_known_to_be_stored_are_dropped(unknown):
+    kept = [delivery(), unknown()]
+    results = [*kept, delivery(), delivery()]
+    _drop_stored(results)
+    assert results == kept
+
+
+@pytest.mark.parametrize(
+    "unknown",
+    [
+        lambda: delivery(done=False),
+        failed,
+        lambda: sends_of(delivery(), failed()),
+        lambda: sends_of(*moved_apart()),
+        lambda: sends_of(SimpleNamespace()),
+        lambda: TrackedSends(None, False, _calls={"token": "send"}),
+        lambda: TrackedSends(None, False, _failed_tasks=(None,)),
+    ],
+    ids=["pending", "failed", "second failed", "moved", "other result", "unfinished call", "failed task"],
+)
+def test_attempts_are_closed_up_to_the_first_that_is_not_known_to_be_stored(unknown):
+    stored = delivery()
+    earlier, later = sends_of(stored, delivery()), sends_of(delivery())
+    assert close_stored([stored, stored, earlier, unknown(), later]) == 3
+    assert earlier._is_closed and not later._is_closed
