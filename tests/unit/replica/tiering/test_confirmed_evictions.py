@@ -1,6 +1,7 @@
 """A leader verifies its objects (U14), evicts records only once it has confirmed theirs (U15), and repairs (U18)."""
 
 import asyncio
+from contextlib import nullcontext
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -8,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
-from flyq.model.errors import NotAvailable, NotLeader
+from flyq.model.errors import NotAvailable, NotLeader, NotReady
 from flyq.model.messages.remote import DAMAGED, MISSING
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_name
 from flyq.remote import checked_store
@@ -338,3 +339,34 @@ def test_only_a_current_leader_reports_its_failed_evictions(is_current):
     made, led = driver()
     led.eviction_failures, led.leader.is_current = 3, is_current
     assert bool(made.eviction_problems()) == is_current
+
+
+def restoring(*, is_disk_low=True, is_led=True):
+    made, led = driver()
+    made._is_disk_low, made._visit = lambda _: is_disk_low, Mock()
+    made._current = lambda _: led if is_led else None
+    return made, led
+
+
+@pytest.mark.parametrize(
+    ("state", "is_refused"), [({}, True), ({"is_disk_low": False}, False), ({"is_led": False}, False)]
+)
+async def test_a_restore_waits_for_a_remote_log_only_at_a_leader_with_a_low_disk(state, is_refused):
+    made, led = restoring(**state)
+    led.leader.remote = None
+    with pytest.raises(NotReady) if is_refused else nullcontext():
+        await made.wait_for_uploads(led.partition.id)
+
+
+@pytest.mark.parametrize(("work", "reason"), [("upload", "uploads are behind"), ("eviction", "has yet to confirm")])
+async def test_a_restore_on_a_low_disk_waits_for_running_work_and_is_refused_if_that_lasts(monkeypatch, work, reason):
+    made, led = restoring()
+    setattr(led, work, running := asyncio.get_running_loop().create_future())
+    running.add_done_callback(lambda _: setattr(led, work, None))
+    with monkeypatch.context() as patch:
+        patch.setattr(tiering, "_RESTORE_WAIT_SECONDS", 0)
+        with pytest.raises(NotReady, match=reason):
+            await made.wait_for_uploads(led.partition.id)
+    asyncio.get_running_loop().call_soon(running.set_result, None)
+    await made.wait_for_uploads(led.partition.id)
+    assert running.done()
