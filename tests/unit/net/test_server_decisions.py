@@ -1,13 +1,15 @@
-"""Single decisions of a server connection about writes that were abandoned and sessions that have ended."""
+"""Single decisions of a server connection about waiting frames, abandoned writes and ended sessions."""
 
+from collections import deque
 from functools import partial
+from itertools import count
 from unittest.mock import Mock
 
 import pytest
 
 from flyq.model.errors import AuthenticationFailed
 from flyq.model.messages.core import ProduceRequest
-from flyq.net.server import ServerConnection, _is_login
+from flyq.net.server import MAX_IN_FLIGHT, ServerConnection, _is_login
 from flyq.protocol.apis import AUTHENTICATE, METADATA, PRODUCE
 from flyq.protocol.assembler import Frame
 from flyq.protocol.codec import encode_message
@@ -78,3 +80,67 @@ def test_a_connection_closes_if_its_session_is_revoked_or_overdue(session, is_va
     connection._close_if_expired.return_value = is_overdue
     assert connection._close_if_session_ended() == closes
     assert connection._fail.called == (closes and error is not None)
+
+
+def serve(frames, changes):
+    connection = connection_with("_serve", _waiting=deque(frames), _in_flight=0, _now=lambda: 1.0)
+    connection._is_logging_in = connection._writing_paused = connection._state.is_draining = False
+    connection._registry.meter, connection._throttle.is_active = None, False
+    connection._session_has_ended.return_value = False
+    connection._throttle.take_next = lambda waiting, _: waiting.popleft()
+    connection.configure_mock(**changes)
+    connection._serve()
+    return connection
+
+
+ENDED = {"_session_has_ended.return_value": True}
+DELAYED = {"_throttle.take_next": lambda *_: None}
+
+
+@pytest.mark.parametrize(
+    ("api", "changes", "starts"),
+    [
+        (PRODUCE, {"_in_flight": MAX_IN_FLIGHT - 1}, True),
+        (PRODUCE, {"_in_flight": MAX_IN_FLIGHT}, False),
+        (PRODUCE, {"_is_logging_in": True}, False),
+        (PRODUCE, {"_writing_paused": True}, False),
+        (PRODUCE, {"_writing_paused": True, "_state.is_draining": True}, True),
+        (PRODUCE, ENDED, False),
+        (PRODUCE, {**ENDED, "_close_if_session_ended.return_value": False}, True),
+        (AUTHENTICATE, ENDED, True),
+        (PRODUCE, DELAYED, True),
+        (PRODUCE, {"_registry.meter": "meter"}, True),
+        (PRODUCE, {**DELAYED, "_registry.meter": "meter"}, False),
+        (PRODUCE, {**DELAYED, "_throttle.is_active": True}, False),
+    ],
+)
+def test_when_a_request_starts(api, changes, starts):
+    assert serve([frame(api)], changes)._start.called == starts
+
+
+@pytest.mark.parametrize(
+    ("frames", "changes", "looks"),
+    [
+        (1, {}, False),
+        (1, {"_registry.meter": "meter"}, True),
+        (1, {"_throttle.is_active": True}, True),
+        (0, {"_registry.meter": "meter"}, False),
+    ],
+)
+def test_abandoned_writes_are_looked_for_only_under_a_quota(frames, changes, looks):
+    assert serve([frame()] * frames, changes)._drop_abandoned_writes.called == looks
+
+
+@pytest.mark.parametrize("kind", [Kind.HEARTBEAT, Kind.RESPONSE])
+def test_a_heartbeat_is_echoed_and_any_other_frame_ends_the_connection(kind):
+    connection = serve([frame(kind=kind), frame()], {})
+    is_heartbeat = kind == Kind.HEARTBEAT
+    assert connection._echo.called == connection._start.called == is_heartbeat != connection._fail.called
+
+
+@pytest.mark.parametrize(
+    ("requests", "step", "started", "yields"), [(2, 0, 2, False), (2, 1, 1, True), (1, 1, 1, False)]
+)
+def test_a_backlog_yields_to_other_connections_after_its_turn(requests, step, started, yields):
+    connection = serve([frame()] * requests, {"_now": count(1, step).__next__})
+    assert (connection._start.call_count, connection._loop.call_soon.called) == (started, yields)
