@@ -1,10 +1,12 @@
 """Remembers the `log` settings that keep records, so that a start with an incomplete configuration deletes none.
 
-The same holds for `limits.offsets_retention_ms`, which responses have as `offsets.retention.ms`.
-
 A broker also takes those that it omits from the other brokers, when it starts and whenever one of them has started.
 A DESCRIBE_RETENTION request has the body `[]`. Its response is `[complete, {topic setting: value}]`, where `complete`
 is false while the responder has yet to ask the others itself.
+
+`limits.offsets_retention_ms`, which responses have as `offsets.retention.ms`, is taken only while another broker sets
+it, because removing it from every broker has always restored the default. So a broker reports only its configured
+value, and remembers only those of the others.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ OFFSETS_RETENTION_FILE = "offsets-retention"
 """A separate file, because releases up to 0.10.0 would reject another key in the first."""
 _OFFSETS_KIND = b"FQOR"
 _OFFSETS_KEY = "offsets.retention.ms"
+_TAKEN = "is not configured, and takes another broker's value"
 _CALL_SECONDS = 1.0
 _RETRY_SECONDS = 0.2
 _FOLLOW_SECONDS = 0.5
@@ -60,7 +63,9 @@ class RetentionDefaults:
         self._fs, self._settings = fs, settings
         self._path = f"{settings.data_dir}/{RETENTION_DEFAULTS_FILE}"
         self._offsets_path = f"{settings.data_dir}/{OFFSETS_RETENTION_FILE}"
-        self._stored_offsets_ms = OFFSETS_RETENTION_MS
+        self._peer_offsets_ms: dict[int, int] = {}
+        """By broker, the retention of offsets that it last reported, if that is above the default."""
+        self._stored_offsets_ms: dict[int, int] = {}
         self._configured = settings.explicit_topic_defaults.union(settings.topic_defaults)
         self._complete = False
         self._is_new = False
@@ -76,10 +81,10 @@ class RetentionDefaults:
         with translate_os_errors(f"reading {self._path}", self._settings.data_dir):
             stored = _read(self._fs, self._path)
             self._stored_offsets_ms = _read_offsets_retention(self._fs, self._offsets_path)
-        self._keep_offsets(self._stored_offsets_ms, "is no longer configured, but stays")
+        self._keep_offsets(self._stored_offsets_ms, "is not configured, but stays")
         omitted = {key: value for key, value in stored.items() if key not in self._configured}
         self._add(omitted, "is no longer configured, but stays")
-        if self._protective() != stored or self._protective_offsets_ms() != self._stored_offsets_ms:
+        if self._protective() != stored:
             self._store()
         self._is_new = not has_partitions
 
@@ -94,7 +99,7 @@ class RetentionDefaults:
         while self._unknown(image()) - responses.keys() and not any(it.complete for it in responses.values()):
             await asyncio.sleep(_RETRY_SECONDS)
             responses |= await self._ask(calls, image(), self._unknown(image()))
-        if self._adopt(responses.values()):
+        if self._adopt(responses, image().brokers):
             await asyncio.to_thread(self._store)
         self._complete = True
         self._is_new = False
@@ -104,13 +109,13 @@ class RetentionDefaults:
         while True:
             await asyncio.sleep(_FOLLOW_SECONDS)
             responses = await self._ask(calls, image(), self._unknown(image()))
-            if self._adopt(responses.values()):
+            if self._adopt(responses, image().brokers):
                 on_change()
                 await asyncio.to_thread(self._store)
 
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
         """Handle DESCRIBE_RETENTION."""
-        values = self._protective() | {_OFFSETS_KEY: str(self._protective_offsets_ms())}
+        values = self._protective() | {_OFFSETS_KEY: str(self._settings.offsets_retention_ms)}
         return cbor.encode([self._complete, values]), ()
 
     def _unknown(self, image: MetadataImage) -> set[int]:
@@ -141,32 +146,41 @@ class RetentionDefaults:
         await asyncio.gather(*(ask(peer) for peer in peers if peer != self._settings.broker_id))
         return dict(sorted(responses.items()))
 
-    def _adopt(self, responses: Collection[_Response]) -> bool:
+    def _adopt(self, responses: Mapping[int, _Response], brokers: Collection[int]) -> bool:
         """For each omitted setting, take the value that keeps the most. Return whether any has changed."""
         safest = dict(self.values)
-        for response in responses:
+        for response in responses.values():
             for key, value in response.values.items():
                 own = {key: safest[key]} if key in safest else {}
                 if key not in self._configured and _keeps_more({key: value}, own):
                     safest[key] = value if self._is_new and not own else _KEEP_ALL.get(key, value)
         changed = {key: value for key, value in safest.items() if value != self.values.get(key)}
-        action = "is not configured, and takes another broker's value"
-        self._add(changed, action)
-        longest_ms = max((response.offsets_retention_ms for response in responses), default=0)
-        return self._keep_offsets(longest_ms, action) or bool(changed)
+        self._add(changed, _TAKEN)
+        # Releases up to 0.10.0 report no retention of offsets.
+        reported = {peer: it.offsets_retention_ms for peer, it in responses.items() if it.offsets_retention_ms}
+        known = self._peer_offsets_ms | reported
+        longer = {peer: ms for peer, ms in known.items() if peer in brokers and ms > OFFSETS_RETENTION_MS}
+        if longer == self._peer_offsets_ms:
+            return bool(changed)
+        self._keep_offsets(longer, _TAKEN)
+        return True
 
-    def _keep_offsets(self, retention_ms: int, action: str) -> bool:
-        """Lengthen the retention of offsets, unless it is configured. Return whether it has changed."""
+    def _keep_offsets(self, by_peer: dict[int, int], action: str) -> None:
+        """Take the longest of the other brokers' retentions of offsets, unless this broker has configured one."""
+        self._peer_offsets_ms = by_peer
+        retention_ms = max(by_peer.values(), default=OFFSETS_RETENTION_MS)
         settings = self._settings
         is_configured = settings.explicit_offsets_retention or settings.offsets_retention_ms != OFFSETS_RETENTION_MS
-        if is_configured or retention_ms <= self.offsets_retention_ms:
-            return False
+        if is_configured or retention_ms == self.offsets_retention_ms:
+            return
         self.offsets_retention_ms = retention_ms
-        _log.warning(
-            "limits.offsets_retention_ms %s %d because its default can delete offsets; set it explicitly",
-            *(action, retention_ms),
-        )
-        return True
+        if by_peer:
+            _log.warning(
+                "limits.offsets_retention_ms %s %d because its default can delete offsets; set it explicitly",
+                *(action, retention_ms),
+            )
+        else:
+            _log.info("limits.offsets_retention_ms returns to its default, because no broker sets a longer one")
 
     def _add(self, values: Mapping[str, str], action: str) -> None:
         for key, value in sorted(values.items()):
@@ -179,15 +193,12 @@ class RetentionDefaults:
     def _protective(self) -> dict[str, str]:
         return {key: value for key, value in self.values.items() if _keeps_more({key: value}, {})}
 
-    def _protective_offsets_ms(self) -> int:
-        return max(self.offsets_retention_ms, OFFSETS_RETENTION_MS)
-
     def _store(self) -> None:
-        offsets_ms = self._protective_offsets_ms()
+        offsets_ms = self._peer_offsets_ms
         try:
             write_checked(self._fs, self._path, _KIND, self._protective())
             if offsets_ms != self._stored_offsets_ms:
-                write_checked(self._fs, self._offsets_path, _OFFSETS_KIND, offsets_ms)
+                write_checked(self._fs, self._offsets_path, _OFFSETS_KIND, sorted(offsets_ms.items()))
                 self._stored_offsets_ms = offsets_ms
         except OSError as error:  # a broker with a full disk must still start (S7)
             _log.warning("%s cannot be written: %s", self._path, error)
@@ -208,11 +219,11 @@ def _read(fs: FileSystem, path: str) -> dict[str, str]:
         raise CorruptState(f"{path} is damaged; check the broker's log.* settings, then delete the file") from None
 
 
-def _read_offsets_retention(fs: FileSystem, path: str) -> int:
+def _read_offsets_retention(fs: FileSystem, path: str) -> dict[int, int]:
     try:
-        return msgspec.convert(read_checked(fs, path, _OFFSETS_KIND), int)
+        return dict(msgspec.convert(read_checked(fs, path, _OFFSETS_KIND), list[tuple[int, int]]))
     except FileNotFoundError:
-        return OFFSETS_RETENTION_MS
+        return {}
     except (CorruptState, msgspec.ValidationError):
         raise CorruptState(f"{path} is damaged; check limits.offsets_retention_ms, then delete the file") from None
 

@@ -13,7 +13,7 @@ from flyq.model import cbor
 from flyq.model.errors import BrokerUnreachable
 from tests.support.storage.sim_filesystem import SimFileSystem
 
-MONTH = "2592000000"
+WEEK, MONTH = "604800000", "2592000000"
 AGE, POLICY, STRATEGY, OFFSETS = "retention.ms", "cleanup.policy", "retention.strategy", "offsets.retention.ms"
 
 
@@ -65,14 +65,38 @@ async def follow_until_changed(defaults, others):
         task.cancel()
 
 
-async def test_a_longer_retention_of_offsets_is_taken_and_remembered():
-    async def retention_ms(values, **settings):
-        return (await started(fs, running(*values), **settings)).offsets_retention_ms
+async def offsets_ms(fs, others, **settings):
+    return (await started(fs, others, **settings)).offsets_retention_ms
 
-    fs, longer = SimFileSystem(1), [{OFFSETS: MONTH}, {}]
-    assert await retention_ms(longer) == await retention_ms([{}]) == int(MONTH)
-    assert await retention_ms(longer, offsets_retention_ms=5000) == 5000
-    assert await retention_ms(longer, explicit_offsets_retention=True) == await retention_ms([{}]) == 604_800_000
+
+async def test_a_longer_retention_of_offsets_is_taken_and_remembered():
+    fs, longer = SimFileSystem(1), running({OFFSETS: MONTH}, {OFFSETS: WEEK})
+    assert await offsets_ms(fs, longer) == int(MONTH)
+    for silent in None, (True, {}):  # it is down, or runs an older release
+        assert await offsets_ms(fs, Others([silent], [(True, {OFFSETS: WEEK})])) == int(MONTH)
+    assert await offsets_ms(fs, longer, offsets_retention_ms=5000) == 5000
+    assert await offsets_ms(fs, longer, explicit_offsets_retention=True) == int(WEEK)
+
+
+@pytest.mark.parametrize("others", [None, running({OFFSETS: WEEK})], ids=["standalone", "cluster"])
+async def test_a_retention_of_offsets_that_is_removed_returns_to_the_default(others):
+    fs = SimFileSystem(1)
+    assert await offsets_ms(fs, others, offsets_retention_ms=int(MONTH)) == int(MONTH)
+    assert await offsets_ms(fs, others) == int(WEEK)
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+async def test_a_taken_retention_of_offsets_ends_when_no_broker_sets_it(has_left):
+    fs, others = SimFileSystem(1), running({OFFSETS: MONTH})
+    defaults = await started(fs, others)
+    body, _ = await defaults.respond(2, b"", memoryview(b""))
+    assert cbor.decode(body) == [True, {OFFSETS: WEEK}], "otherwise brokers would keep it alive for each other"
+    others.responses[2] = [(True, {OFFSETS: WEEK})]
+    others.brokers[2].incarnation = 2
+    if has_left:
+        del others.brokers[2]
+    await follow_until_changed(defaults, others)
+    assert defaults.offsets_retention_ms == await offsets_ms(fs, others) == int(WEEK)
 
 
 async def test_the_longest_retention_is_taken_and_remembered():
