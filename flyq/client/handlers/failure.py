@@ -19,7 +19,17 @@ from flyq.client.producer.attempt import OUTPUT_TOPIC
 from flyq.client.producer.misuse import affects_every_record
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
-from flyq.model.errors import ClientClosed, DeserializeError, FlyqError, UndecodableRecord
+from flyq.model.errors import (
+    ClientClosed,
+    FlyqError,
+    InvalidBatch,
+    InvalidRecord,
+    KeyRequired,
+    RecordTooLarge,
+    RejectedByValidator,
+    UndecodableRecord,
+    UnsupportedCodec,
+)
 
 T = TypeVar("T")
 
@@ -29,6 +39,7 @@ _MAX_ENTRY_BYTES = 600
 _MAX_TRACEBACK_BYTES = 65_536
 _MAX_CAUSE_DEPTH = 10
 """Causes can form a cycle."""
+_REFUSALS = (InvalidBatch, InvalidRecord, KeyRequired, RecordTooLarge, RejectedByValidator, UnsupportedCodec)
 
 
 class WaitLimit(NamedTuple):
@@ -159,8 +170,8 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
         output_errors=_or_default(lambda: tuple(cause for cause in causes if OUTPUT_TOPIC in cause.details), ()),
         log_scope=call.log_scope,
         is_decoder_outage=_or_default(lambda: _is_decoder_outage(error, call), False),
-        is_declared_outage=may_pass and _or_default(lambda: _is_declared_outage(error, retry), False),
-        is_refusal=any(isinstance(cause, DeserializeError) for cause in causes),
+        is_declared_outage=may_pass and _or_default(lambda: _is_caused_by(error, retry.outage_on), False),
+        is_refusal=_or_default(lambda: _is_caused_by(error, _REFUSALS), False),
     )
 
 
@@ -192,14 +203,14 @@ def _is_decoder_outage(error: BaseException, call: Call) -> bool:
     return isinstance(error, UndecodableRecord) and error.record is call.record and error.retry_after is not None
 
 
-def _is_declared_outage(error: BaseException | None, retry: Retry, depth: int = 0) -> bool:
+def _is_caused_by(error: BaseException | None, kinds: tuple[type[Exception], ...], depth: int = 0) -> bool:
     """Follows only explicit causes. If `run` is called in an `except` block, every error has that block's context."""
     if error is None or isinstance(error, Fail) or depth > _MAX_CAUSE_DEPTH:
         return False
-    if isinstance(error, retry.outage_on):
+    if isinstance(error, kinds):
         return True
     inner = error.exceptions if isinstance(error, BaseExceptionGroup) else [error.__cause__]
-    return any(_is_declared_outage(each, retry, depth + 1) for each in inner)
+    return any(_is_caused_by(each, kinds, depth + 1) for each in inner)
 
 
 def _is_io_error(error: BaseException | None) -> bool:

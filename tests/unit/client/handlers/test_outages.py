@@ -10,7 +10,7 @@ from flyq.client.handlers.call import Call
 from flyq.client.handlers.failure import assess
 from flyq.client.handlers.outages import JobOutages, Outage
 from flyq.client.producer.misuse import misuse
-from flyq.errors import ClientClosed, DeliveryFailed, DeliveryTimeout, KeyRequired, UsageError
+from flyq.errors import ClientClosed, DeliveryFailed, DeliveryTimeout, KeyRequired, MalformedCbor, UsageError
 
 HOUR = 3_600
 
@@ -62,7 +62,14 @@ def test_no_error_of_a_handler_is_an_outage_by_default():
 
 @pytest.mark.parametrize(
     ("error", "is_refusal"),
-    [(KeyRequired(), True), (caused(DeliveryFailed(), KeyRequired()), True), (DeliveryTimeout(), False)],
+    [
+        (KeyRequired(), True),
+        (caused(DeliveryFailed(), KeyRequired()), True),
+        (ExceptionGroup("sends", [KeyError(), KeyRequired()]), True),
+        (DeliveryTimeout(), False),
+        (during(ConnectionError(), KeyRequired()), False),
+        (MalformedCbor(), False),
+    ],
     ids=repr,
 )
 def test_which_errors_are_refusals(error, is_refusal):
