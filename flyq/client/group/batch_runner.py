@@ -34,7 +34,7 @@ class BatchRunner(Runner):
         self._waiting: dict[Item, asyncio.TimerHandle] = {}
         """The open batches that wait for more records before they enter the scheduler."""
         self._least_outstanding = self._max_outstanding
-        self._waiting_partitions.batch_size = self._size
+        self._waiting_partitions.least_limit = max(self._size, self._settings.concurrency)
         self._update_max_outstanding()
 
     # -- joining ---------------------------------------------------------------------------------------------

@@ -22,12 +22,12 @@ class WaitingPartitions:
 
     Attributes:
         parked: The partitions that the run has stopped polling.
-        batch_size: The limit never falls below this, or each batch would wait in vain for more records.
+        least_limit: The limit never falls below this, or handlers would be idle and batches would not fill.
     """
 
     def __init__(self) -> None:
         self.parked: set[AssignedPartition] = set()
-        self.batch_size = 1
+        self.least_limit = 1
         self._last_failed: dict[AssignedPartition, tuple[CommitTracker, int]] = {}
         """The highest offset that has failed in each partition, with its tracker. A seek replaces the tracker."""
 
@@ -76,7 +76,7 @@ class WaitingPartitions:
         """Return the limit on the uncommitted records of the polled partitions, which bounds the memory of all."""
         if sum(map(_uncommitted, self.parked)) <= max(usual, MAX_PARKED_RECORDS):
             return usual
-        return max(REDUCED_LIMIT, self.batch_size)
+        return max(REDUCED_LIMIT, self.least_limit)
 
 
 def _uncommitted(owned: AssignedPartition) -> int:

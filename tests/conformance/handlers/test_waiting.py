@@ -408,7 +408,8 @@ async def test_other_keys_continue_below_the_limit(client):
         assert not consumer._runner.parked_partitions()
 
 
-async def test_fewer_records_are_polled_once_many_are_parked(client, monkeypatch):
+@pytest.mark.parametrize(("reduced", "expected"), [(5, 5), (1, 2)], ids=["the minimum", "concurrency"])
+async def test_fewer_records_are_polled_once_many_are_parked(client, monkeypatch, reduced, expected):
     async def handle(record):
         if record.offset == 0:
             raise flyq.RetryAfter(3_600)
@@ -417,7 +418,7 @@ async def test_fewer_records_are_polled_once_many_are_parked(client, monkeypatch
         await until(lambda: consumer._runner and len(consumer._runner.parked_partitions()) == count)
 
     monkeypatch.setattr("flyq.client.group.waiting_partitions.MAX_PARKED_RECORDS", 0)
-    monkeypatch.setattr("flyq.client.group.waiting_partitions.REDUCED_LIMIT", 5)
+    monkeypatch.setattr("flyq.client.group.waiting_partitions.REDUCED_LIMIT", reduced)
     await client.admin.create_topics({"wide": {"num_partitions": 3}})
     consumer = client.consumer("wide", group_id="g", auto_offset_reset="earliest")
     async with running(consumer, handle, concurrency=2), client.producer() as producer:
@@ -425,7 +426,7 @@ async def test_fewer_records_are_polled_once_many_are_parked(client, monkeypatch
             await producer.send_many("wide", [b"v"] * 2 * LIMIT, partition=partition)
             await parked(partition + 1)
         counts = [len(owned.tracker) for owned in consumer._session.assignments.by_key.values()]
-    assert sorted(counts) == [5, LIMIT, LIMIT]
+    assert sorted(counts) == [expected, LIMIT, LIMIT]
 
 
 # -- slow lists ----------------------------------------------------------------------------------------------

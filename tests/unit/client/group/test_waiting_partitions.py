@@ -100,7 +100,7 @@ def test_the_limit_is_reduced_once_many_records_are_parked(usual, parked, is_red
 
 def test_the_reduced_limit_has_room_for_a_batch():
     waiting = WaitingPartitions()
-    waiting.batch_size = 500
+    waiting.least_limit = 500
     waiting.parked.add(polled(MAX_PARKED_RECORDS + 1))
     assert waiting.limit(LIMIT) == 500
 
