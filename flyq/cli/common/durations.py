@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Literal
 
 from flyq.cli.common.output import note
 from flyq.model.units import exact_duration, parse_duration_ms
 
 _UNIT_NAMES = {"ms": "milliseconds", "s": "seconds"}
+_HARMLESS = ("--timeout", "--interval")
+"""A mistake in these changes no data, so they warn only on a terminal: scripts may take any output for a failure."""
 
 
 def option_duration_ms(
@@ -16,7 +19,8 @@ def option_duration_ms(
     """Like `parse_duration_ms`, but warn about a number without a unit, whose meaning differs between options."""
     duration_ms = parse_duration_ms(text, default_unit=default_unit, could_mean_months=could_mean_months)
     number = text.strip()
-    if not any(map(str.isalpha, number)) and float(number):
+    may_warn = option not in _HARMLESS or sys.stderr.isatty()
+    if may_warn and not any(map(str.isalpha, number)) and float(number):
         # Workers of released versions log the first sentence, so searches for it must keep matching.
         note(
             f"flyq: warning: {option} {number} has no unit, so it means {_UNIT_NAMES[default_unit]}; "
