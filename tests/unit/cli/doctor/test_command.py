@@ -9,8 +9,9 @@ from collections.abc import Iterable
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
-from flyq.cli.doctor import addresses, bundle
+from flyq.cli.doctor import addresses, bundle, command
 from flyq.cli.doctor import brokers as doctor_brokers
 from flyq.cli.doctor import cluster as doctor_cluster
 from flyq.cli.doctor.command import findings
@@ -400,3 +401,16 @@ def test_a_finding_masks_a_token_that_was_given_as_the_address() -> None:
     rows = str([finding.row() for finding in found])
     assert f"flyq_{'0' * 16}_***:7171" in rows
     assert "sss" not in rows
+
+
+def test_ignore_hides_a_check_that_needs_more_than_describe(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def collect(target: object, metrics: bool) -> Facts:
+        return Facts(denied={"User:cron may not read topic orders": ["age of unread records"]}, hidden_topics=1)
+
+    def denials(*options: str) -> list[str]:
+        document = json.loads(CliRunner().invoke(command.doctor, ["--format=json", *options]).stdout)
+        return [row["seen"] for row in document["findings"] if row["what"] == "permissions"]
+
+    monkeypatch.setattr(command, "collect", collect)
+    _, hidden_topics = denials()
+    assert denials("--ignore=not-told") == [hidden_topics]
