@@ -13,7 +13,7 @@ from flyq.app.config import load_settings
 from flyq.host.ports import free_ports
 from flyq.security.tls.port_tls import client_tls
 from tests.compat.fork_servers import start_server
-from tests.compat.versions import CURRENT, Version
+from tests.compat.versions import CURRENT, DESCRIPTION_RELEASES, Version
 from tests.support.clusters.cluster import AT_LOWEST_LEVEL, Node, ProcessCluster
 
 
@@ -58,11 +58,11 @@ def enable_kafka(cluster: ProcessCluster, *nodes: Node) -> list[int]:
 
 @contextlib.asynccontextmanager
 async def deploy(
-    version: Version, directory: Path, kind: str, *, kafka: bool = False, may_roll_back: bool = False
+    version: Version, directory: Path, kind: str, *, kafka: bool = False, at_lowest_level: bool = False
 ) -> AsyncIterator[ProcessCluster]:
     """Run a `standalone` broker or a secured `cluster` of three. `version` writes all data and certificates.
 
-    With `may_roll_back`, the working tree starts at the lowest feature level, as releases up to 0.9.0 do.
+    With `at_lowest_level`, every version starts at the lowest feature level, as releases up to 0.9.0 always do.
     """
     start_server(CURRENT.root, CURRENT.environment())  # Waiting for it later would block the clients of the test.
     cluster = ProcessCluster(directory, 1 if kind == "standalone" else 3, shim=False)
@@ -74,10 +74,10 @@ async def deploy(
         await _initialize(version, cluster)
     if kafka:
         enable_kafka(cluster, *cluster.nodes.values())
+    starts_at_highest_level = version == CURRENT or version.name in DESCRIPTION_RELEASES
+    settings = AT_LOWEST_LEVEL if at_lowest_level and starts_at_highest_level else {}
     try:
-        await start(
-            version, *cluster.nodes.values(), **(AT_LOWEST_LEVEL if may_roll_back and version == CURRENT else {})
-        )
+        await start(version, *cluster.nodes.values(), **settings)
         yield cluster
     finally:
         print(cluster.logs())  # pytest shows this if the test fails

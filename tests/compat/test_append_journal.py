@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 @on_releases("0.4.0")
 async def test_a_rollback_needs_a_clean_stop_or_a_replay(release, tmp_path):
-    async with deploy(CURRENT, tmp_path, "standalone", may_roll_back=True) as cluster:
+    async with deploy(CURRENT, tmp_path, "standalone", at_lowest_level=True) as cluster:
         [node], client = cluster.nodes.values(), await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}})
         journal = node.data / "append-journal"
@@ -43,7 +43,7 @@ async def test_a_rollback_needs_a_clean_stop_or_a_replay(release, tmp_path):
 @pytest.mark.parametrize("direction", ["upgrade", "rollback"])
 async def test_a_journal_restores_its_records_in_the_other_version(release, tmp_path, direction):
     writer, reader = (release, CURRENT) if direction == "upgrade" else (CURRENT, release)
-    async with deploy(writer, tmp_path, "standalone", may_roll_back=True) as cluster, asyncio.timeout(TIMEOUT):
+    async with deploy(writer, tmp_path, "standalone", at_lowest_level=True) as cluster, asyncio.timeout(TIMEOUT):
         [node], client = cluster.nodes.values(), await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}})
         journal = node.data / "append-journal"

@@ -27,8 +27,8 @@ async def test_a_standby_continues_and_fails_over(release: Version, tmp_path: Pa
         await version.run("flyq", "admin", "backup", action, backups, "--yes", *options, "-b", cluster.bootstrap)
 
     async with (
-        deploy(release, tmp_path / "primary", "standalone") as primary,
-        deploy(release, tmp_path / "standby", "standalone") as standby,
+        deploy(release, tmp_path / "primary", "standalone", at_lowest_level=True) as primary,
+        deploy(release, tmp_path / "standby", "standalone", at_lowest_level=True) as standby,
     ):
         source, target = await primary.client(), await standby.client()
         await source.admin.create_topics(["orders"])

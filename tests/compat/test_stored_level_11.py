@@ -32,7 +32,7 @@ async def state(client: flyq.Client) -> dict[str, Any]:
 
 async def test_the_data_and_its_backups_open(release: Version, tmp_path: Path) -> None:
     backups, saved = BackupDirectory(str(tmp_path / "backups")), {}
-    async with deploy(release, tmp_path / "broker", "standalone") as cluster:
+    async with deploy(release, tmp_path / "broker", "standalone", at_lowest_level=True) as cluster:
         client, node = await cluster.client(), cluster.nodes[1]
         await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": SETTINGS}})
         for name in ("deleted", "recreated"):

@@ -52,7 +52,7 @@ STANDBY_RELEASES = list(RELEASES)[7:]
 TIERED_RELEASES = list(RELEASES)[8:]
 """The releases with tiered storage and the demotion of slow brokers."""
 DESCRIPTION_RELEASES = list(RELEASES)[9:]
-"""The releases that describe each tiered topic in its remote store."""
+"""The releases that describe each tiered topic in its remote store, and start at their highest feature level."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 
