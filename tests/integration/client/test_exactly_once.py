@@ -18,6 +18,7 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.client.api import Client
 from flyq.client.producer.producer import Producer
+from flyq.host.ports import free_ports
 from flyq.model import errors as e
 from flyq.model.limits import PRODUCER_EXPIRY_MS
 from flyq.model.messages.producer import InitProducerIdRequest
@@ -134,14 +135,13 @@ class Server:
 
     def __init__(self, data_dir: Path) -> None:
         self._data_dir = data_dir
-        self.port = 0
+        [self.port] = free_ports(1)  # the kernel could give an ephemeral port to another test while the broker is down
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
         self.process = start("dev", "--port", str(self.port), "--data-dir", str(self._data_dir))
         line = read_line(self.process.stdout)
         assert line.startswith(b"FlyQ is ready at "), (line, self.process.stderr and self.process.stderr.read())
-        self.port = int(line.rsplit(b":", 1)[1])
 
     def kill(self) -> None:
         """kill -9, and no trace of the process."""
