@@ -14,17 +14,22 @@ _HARMLESS = ("--timeout", "--interval")
 
 
 def option_duration_ms(
-    option: str, text: str, *, default_unit: Literal["ms", "s"] = "ms", could_mean_months: bool = False
+    option: str,
+    text: str,
+    *,
+    default_unit: Literal["ms", "s"] = "ms",
+    could_mean_months: bool = False,
+    shows_result: bool = True,
 ) -> int:
     """Like `parse_duration_ms`, but warn about a number without a unit, whose meaning differs between options."""
     duration_ms = parse_duration_ms(text, default_unit=default_unit, could_mean_months=could_mean_months)
     number = text.strip()
     may_warn = option not in _HARMLESS or sys.stderr.isatty()
     if may_warn and not any(map(str.isalpha, number)) and float(number):
-        # Workers of released versions log the first sentence, so searches for it must keep matching.
+        result = f". It was read as {_readable(abs(duration_ms))}" if shows_result else ""
         note(
             f"flyq: warning: {option} {number} has no unit, so it means {_UNIT_NAMES[default_unit]}; "
-            f"write {number}ms or {number}s. It was read as {_readable(abs(duration_ms))}"
+            f"write {number}ms or {number}s{result}"
         )
     return duration_ms
 
