@@ -3,6 +3,7 @@
 #   make test             the fast tests                                         TIERS="slow heavy" ARGS="-k words"
 #   make test-changed     only the test files that a change can reach            TIERS="fast slow" ARGS=--list
 #   make test-all         every test and check, as before a release              PART=ci, 1, 2 or 3
+#   make test-arm         test on aarch64 under QEMU; installing it needs root   FLYQ_TEST_PRIVILEGED=1
 #   make lint             ruff, mypy and the import contracts
 #   make docs             build the manual in build/manual; any warning fails
 #   make release          build and check the sdist, wheels, chart and image     PYTHONS="python3.12 ..." ARGS=--help
@@ -76,7 +77,7 @@ FIND_PYTHON = for p in $(or $(PYTHON),python3.11 python3.12 python3.13 python3.1
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-changed test-all test-slow test-pure lint docs release kafka-compat sim sim-mutants guard-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
-.PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-before-release test-released test-oauth kafka-environments install-optimized install-accelerator install-packages
+.PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-before-release test-released test-oauth test-arm kafka-environments install-optimized install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -114,6 +115,9 @@ test-released: $(VENV)/.installed-test
 
 test-oauth: $(VENV)/.installed-test
 	$(RUN) -m tests.identity_providers $(ARGS)
+
+test-arm: $(VENV)/.installed-test
+	$(PY) -m tests.arm $(ARGS)
 
 # Aliases.
 test-slow: $(VENV)/.installed-fuzz ; $(MAKE) test TIERS="slow heavy"

@@ -47,6 +47,7 @@ def plan(variables):
         1: [
             Job("without-accelerator", ["test-pure"]),
             Job("uvloop", ["test", "TIERS=", "FLYQ_TEST_LOOP=uvloop", *on_source], "tests/integration/broker"),
+            *[Job("arm", ["test-arm", "PYTHON="])] * uses_wheel,
         ],
         2: [*[Job("fast-on-wheel", ["test", *on_wheel])] * uses_wheel, Job("debian", ["test-debian", "PYTHON="])],
         3: [Job("released", ["test-released"]), Job("identity-providers", ["test-oauth"], None)],

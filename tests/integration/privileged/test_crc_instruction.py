@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import random
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -12,12 +11,10 @@ import pytest
 from fastcrc.crc32 import iscsi as crc32c
 
 from tests.support.commands import ROOT
-from tests.support.programs.debian import install
+from tests.support.programs.arm_tools import COMPILER, EMULATOR, provide
 
 pytestmark = [pytest.mark.privileged, pytest.mark.heavy, pytest.mark.interpreted]
 
-ARM_GCC = "aarch64-linux-gnu-gcc"
-PACKAGES = {ARM_GCC: ["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"], "qemu-aarch64": ["qemu-user"]}
 DATA = random.Random(0).randbytes(2100)
 MAIN = """
 #include <stdio.h>
@@ -41,11 +38,8 @@ HIDE_THE_INSTRUCTION = """
 
 @pytest.fixture(scope="module", autouse=True)
 def programs() -> None:
-    for program, packages in PACKAGES.items():
-        for package in () if shutil.which(program) else packages:
-            install(package)
-        if not shutil.which(program):
-            pytest.skip(f"there is no {program}; apt-get install {' '.join(packages)}")
+    if missing := provide():
+        pytest.skip(missing)
 
 
 def run_on_arm(directory: Path, *flags: str, prelude: str = "") -> list[str]:
@@ -53,9 +47,9 @@ def run_on_arm(directory: Path, *flags: str, prelude: str = "") -> list[str]:
     literal = (ROOT / "flyq/host/_crc.pxd").read_text().partition("cdef extern from *:")[2].split('"""')[1]
     source = prelude + ast.literal_eval(f'"""{literal}"""') + MAIN
     program = directory / "crc"
-    command = [ARM_GCC, "-Wall", "-Werror", "-static", *flags, "-xc", "-", "-o", program]
+    command = [COMPILER, "-Wall", "-Werror", "-static", *flags, "-xc", "-", "-o", program]
     subprocess.run(command, input=source, text=True, check=True)
-    return subprocess.check_output(["qemu-aarch64", "-cpu", "cortex-a53", program], input=DATA).decode().split()
+    return subprocess.check_output([EMULATOR, "-cpu", "cortex-a53", program], input=DATA).decode().split()
 
 
 @pytest.mark.parametrize("target", ["armv8-a", "armv8.1-a"], ids=["optional", "required"])
