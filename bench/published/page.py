@@ -11,6 +11,7 @@ import msgspec
 from bench.headline import report
 from bench.headline.plan import Row
 from bench.headline.report import cell
+from bench.published import plan
 from bench.published.chart import draw
 from bench.published.comparison import compare
 from bench.published.plan import LINES, PLAIN_INSTALL, SECTIONS, Line, Section
@@ -68,10 +69,24 @@ def build(results: Results) -> str:
     return f"with its {core} core, on Python {results.versions['python']} {pgo} profile-guided optimization"
 
 
+def _headline_table(results: Results, title: str, compares_clients: bool) -> str:
+    lines = [line for line in LINES if line.headline and line.compares_clients == compares_clients]
+    rows = [[line.headline, *_cells(results, line, False)] for line in lines]
+    return markdown_table((title, "FlyQ", "Kafka", "FlyQ compared"), rows, {1, 2})
+
+
 def headlines(results: Results) -> str:
-    rows = [[line.headline, *_cells(results, line, False)] for line in LINES if line.headline]
-    text = markdown_table(("One broker, unless stated", "FlyQ", "Kafka", "FlyQ compared"), rows, {1, 2})
-    return f"{text}\n\nThese figures are for FlyQ {build(results)}."
+    brokers = _headline_table(results, "Only the broker differs", compares_clients=False)
+    clients = _headline_table(results, "FlyQ's Python client against confluent-kafka", compares_clients=True)
+    text = f"{brokers}\n\n{clients}\n\nThese figures are for FlyQ {build(results)}."
+    compiled = compare(results, plan.MANY_PRODUCERS)
+    plain = compare(results, plan.MANY_PRODUCERS_ON_PLAIN_INSTALL)
+    if results.is_compiled and compiled and plain:
+        text += (
+            "\n`FLYQ_COMPILE=1 pip install '.[fast]'` installs that build. Without `FLYQ_COMPILE=1`, the row of 100 "
+            f"producers on one broker\nis {plain.text} instead of {compiled.text}."
+        )
+    return text
 
 
 def environment(results: Results) -> str:

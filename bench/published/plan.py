@@ -27,6 +27,10 @@ class Line(NamedTuple):
     def rows(self) -> tuple[Row, ...]:
         return (self.reference, self.row) if self.reference else (self.row,)
 
+    @property
+    def compares_clients(self) -> bool:
+        return self.reference is not None and self.reference.client != self.row.client
+
 
 class Section(NamedTuple):
     """One table. `other` names the system of its references."""
@@ -96,10 +100,10 @@ _LATENCY = _START._replace(action="paced-end-to-end")
 _FAILOVER = Row(Setup(3, "fsync", 100), "failover", "flyq")
 
 _FLYQ_CLIENT = (
-    _python("Produce, `await send`", "produce", "send", _ONE, "Produce from one Python process"),
+    _python("Produce, `await send`", "produce", "send", _ONE, "Produce from one process"),
     _python("Produce, synchronous `send`", "produce", "sync-send", _ONE),
-    _python("Produce with fsync", "produce", "send", _ONE_FSYNC, "The same with fsync"),
-    _python("Consume, `async for`", "consume", "async-for", _ONE, "Consume in one Python process"),
+    _python("Produce with fsync", "produce", "send", _ONE_FSYNC, "The same, while both flush"),
+    _python("Consume, `async for`", "consume", "async-for", _ONE, "Consume in one process"),
     _python("Consume, synchronous `for`", "consume", "sync-for", _ONE),
     _python("Three brokers: produce", "produce", "send", _THREE),
     _python("Three brokers: produce with fsync", "produce", "send", _THREE_FSYNC),
@@ -130,8 +134,9 @@ _TOOLS = tuple(
     for shape in (kafka_tools.PLAIN, kafka_tools.JSON)
 )
 _PRODUCERS, _COMMITS = "100 producers, one record at a time", "50 groups committing offsets"
+MANY_PRODUCERS = _on_both(_PRODUCERS, _fleet("produce-100", _ONE), headline=_PRODUCERS)
 _SMALL_CLIENTS = (
-    _on_both(_PRODUCERS, _fleet("produce-100", _ONE), headline=_PRODUCERS),
+    MANY_PRODUCERS,
     _on_both("100 producers with fsync", _fleet("produce-100", _ONE_FSYNC)),
     _on_both(_COMMITS, _fleet("commit-50", _ONE), headline=f"{_COMMITS} (only FlyQ flushes them)"),
     _on_both("4 readers replaying 10 kB records", _fleet("replay-4", _ONE)),
@@ -191,6 +196,7 @@ _PLAIN = (
     *map(_plain, _SMALL_CLIENTS[:3]),
     *(_plain(line)._replace(label=f"Three brokers: {line.label}") for line in _DEFAULTS),
 )
+MANY_PRODUCERS_ON_PLAIN_INSTALL = _plain(MANY_PRODUCERS)
 PLAIN_INSTALL = Section("A plain install", "Kafka", _PLAIN)
 _QUEUES = (
     _worker("64 jobs at a time, asyncio", "concurrent", "async"),

@@ -16,8 +16,6 @@ from bench.published.plan import SECTIONS, Line
 RUNS = 3
 MAX_OTHER_CORES = 0.15
 """The CPU use of other processes, averaged over a run, above which the machine was busy."""
-MAX_STEAL = 0.1
-"""The share of CPU time, withheld from a virtual machine during a run, above which its host was busy."""
 MAX_COMPILER_CORES = {1: 0.15, 3: 0.3}
 """The CPU use of all JIT compilers in the timed section above which the JVMs were cold, by cluster size."""
 
@@ -34,6 +32,7 @@ class Run(msgspec.Struct, omit_defaults=True):
     smoke: bool = False
     error: str = ""
     steal: float = 0
+    """The share of CPU time that a hypervisor withheld. It rejects no run, because a high flush rate raises it."""
 
 
 class Figure(NamedTuple):
@@ -58,7 +57,7 @@ def rejection(row: Row, run: Run) -> str:
         return FAILED
     if run.warm_up:
         return WARM_UP
-    if run.other_cores > MAX_OTHER_CORES or run.steal > MAX_STEAL:
+    if run.other_cores > MAX_OTHER_CORES:
         return BUSY
     if is_compiling(row, run.sample):
         return COLD
@@ -88,11 +87,11 @@ class Results(msgspec.Struct, omit_defaults=True):
         return bool(runs and is_compiling(row, runs[-1].sample) and not is_compiling(row, sample))
 
     def samples(self, row: Row) -> list[Sample]:
-        """Return the samples that count. After a resumption, the latest ones alternated with the row's reference."""
-        return [run.sample for run in self.runs.get(str(row), []) if not run.smoke and not rejection(row, run)][-RUNS:]
+        """Return the samples that count. A row has more than `RUNS` if its group was measured again."""
+        return [run.sample for run in self.runs.get(str(row), []) if not run.smoke and not rejection(row, run)]
 
     def missing_rounds(self, rows: Iterable[Row]) -> int:
-        return RUNS - min(len(self.samples(row)) for row in rows)
+        return max(RUNS - min(len(self.samples(row)) for row in rows), 0)
 
     def source(self, line: Line) -> Results:
         """Return the results to show for a line. Sections share rows, but each shows only runs that alternated."""

@@ -18,7 +18,7 @@ from bench.options import Options
 from bench.published.idle_polling import idle_polling
 from bench.published.other_load import OtherLoad
 from bench.published.plan import LINES, NEW_JVM_WARM_UP, Group
-from bench.published.results import BUSY, COLD, MAX_OTHER_CORES, MAX_STEAL, Results, Run, needs_warm_jvm, rejection
+from bench.published.results import BUSY, COLD, MAX_OTHER_CORES, Results, Run, needs_warm_jvm, rejection
 from bench.published.turns import Turns, allowance
 from bench.published.workloads import Workloads
 from bench.table import format_number
@@ -28,6 +28,8 @@ _SMOKE_HUNG_SECONDS = 400
 """A smoke run must also work on a busy machine."""
 _SMOKE_SECONDS = 0.1
 _QUIET_SECONDS = 1
+_MAX_IDLE_STEAL = 0.1
+"""The share of CPU time that a hypervisor may withhold between runs, when no workload can be the cause."""
 
 
 class CodeChanged(Exception):
@@ -134,7 +136,7 @@ class Session:
             await asyncio.sleep(_QUIET_SECONDS)
             if (cores := load.cores()) > MAX_OTHER_CORES:
                 self._log(f"waiting, because other processes use {cores:.0%} of a core: {', '.join(load.busiest())}")
-            elif (steal := load.steal()) > MAX_STEAL:
+            elif (steal := load.steal()) > _MAX_IDLE_STEAL:
                 self._log(f"waiting, because the hypervisor withholds {steal:.0%} of the CPU time")
             else:
                 return

@@ -24,7 +24,7 @@ from bench.published.chart import draw
 from bench.published.comparison import compare
 from bench.published.idle_polling import idle_polling
 from bench.published.other_load import OtherLoad, Process, outside, read_processes, stolen_share
-from bench.published.plan import LINES, ROWS, SECTIONS, STAGES, Group
+from bench.published.plan import LINES, MANY_PRODUCERS, MANY_PRODUCERS_ON_PLAIN_INSTALL, ROWS, SECTIONS, STAGES, Group
 from bench.published.results import BUSY, COLD, WARM_UP, Figure, Results, Run, rejection
 from bench.published.turns import Turns, allowance
 from bench.published.workloads import Workloads
@@ -50,7 +50,6 @@ def make_results(own: Iterable[float] = (), kafka: Iterable[float] = ()) -> Resu
         ({"warm_up": True}, "2 of 3 runs; warm-up: 1"),
         ({"other_cores": 0.2}, "2 of 3 runs; busy machine: 1"),
         ({"sample": {"rate": 1, "compiler_cores": 0.2}}, "2 of 3 runs; cold JVM: 1"),
-        ({"steal": 0.2}, "2 of 3 runs; busy machine: 1"),
         ({"sample": {"rate": 1}}, "2 of 3 runs; cold JVM: 1"),
         ({"smoke": True}, "smoke runs"),
         ({"commit": "def"}, "several commits: abc, def"),
@@ -71,6 +70,18 @@ def test_a_figure_needs_three_runs_and_ignores_rejected_ones() -> None:
     assert results.figure(OWN, "rate") is None
     results.add(OWN, make_run(20))
     assert results.figure(OWN, "rate") == Figure(20, 10, 90)
+
+
+def test_steal_time_rejects_no_run() -> None:
+    results = make_results([10, 20])
+    results.add(OWN, make_run(90, steal=0.5))
+    assert results.figure(OWN, "rate") == Figure(20, 10, 90)
+
+
+def test_a_row_that_was_measured_again_keeps_its_earlier_runs() -> None:
+    results = make_results([90, 80, 10, 20, 30])
+    assert results.figure(OWN, "rate") == Figure(30, 10, 90)
+    assert results.missing_rounds([OWN]) == 0
 
 
 def test_a_jvm_must_be_warm_in_two_consecutive_runs() -> None:
@@ -145,6 +156,17 @@ def test_a_full_run_names_its_build_and_machine_once() -> None:
     del new.versions["core"]
     assert re.search(r"interpreted core, on Python \S+ without profile", page.headlines(new))
     assert "|" not in page.plain_install(new) and "A plain install" not in draw(new)
+
+
+def test_the_readme_separates_brokers_from_clients_and_compares_the_builds() -> None:
+    results = make_results()
+    results.versions["core"] = "compiled"
+    rates = {MANY_PRODUCERS.row: 14, MANY_PRODUCERS_ON_PLAIN_INSTALL.row: 5}
+    results.runs = {str(row): [make_run(rates.get(row, 7))] * 3 for row in ROWS}
+    brokers, clients, build = page.headlines(results).split("\n\n")
+    assert f"| {MANY_PRODUCERS.headline} | 14/s | 7/s | 2.0× faster |" in brokers
+    assert LINE.headline in clients and LINE.headline not in brokers
+    assert "is 1.4× slower instead of 2.0× faster" in build
 
 
 def test_a_python_without_pgo_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch) -> None:
