@@ -32,6 +32,8 @@ from tests.chaos.transactions.scripted import ERRORS, open_producer
 _CASES = (1, 4, 6)
 """How many topics are damaged in one restart. A single one shows that no other damage caused the broker's reaction."""
 _TAIL_BATCHES = 3
+_CONFIGS = {"index.interval.bytes": 4096}
+"""Recovery must read the damaged batch, and it starts at an index entry. A broker's drawn interval can be shorter."""
 _OFFLINE_SECONDS = 3.0
 _REPORT_SECONDS = 10.0
 
@@ -89,7 +91,7 @@ class _Case:
     async def begin(self, stack: contextlib.AsyncExitStack) -> None:
         """End some transactions, and usually leave one open."""
         context, rng = self._context, self._rng
-        spec = {self.topic: {"num_partitions": len(self._tps), "replication_factor": 1}}
+        spec = {self.topic: {"num_partitions": len(self._tps), "replication_factor": 1, "configs": _CONFIGS}}
         await retried(context, lambda admin: admin.create_topics(spec, raise_errors=False))
         states = await retried(context, lambda admin: admin.describe_partitions([self.topic]))
         hosted = [state.partition for state in states if state.replicas == [context.corruption_target.node_id]]
