@@ -514,9 +514,9 @@ def b1_reboot_is_not_detected() -> Patches:
     """B3: a power loss is mistaken for a process crash."""
     init = IncarnationTracker.__init__
 
-    def same(self: IncarnationTracker, fs: Any, data_dir: str, owned: Any, *more: Any) -> None:
+    def same(self: IncarnationTracker, fs: Any, *arguments: Any, **options: Any) -> None:
         with patch.object(type(fs), "boot_identity", lambda self, path: "one"):
-            init(self, fs, data_dir, owned, *more)
+            init(self, fs, *arguments, **options)
 
     yield IncarnationTracker, "__init__", same
 
