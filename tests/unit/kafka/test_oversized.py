@@ -17,13 +17,15 @@ from flyq.kafka.tables import produce as p
 from flyq.kafka.tables.leader_hints import CurrentLeader, NodeEndpoint
 from flyq.kafka.wire import Reader
 from flyq.model.errors import FrameTooLarge, MalformedFrame
-from flyq.model.limits import KIB, MAX_METADATA_UNAUTHENTICATED, MIB
+from flyq.model.limits import KIB, MAX_METADATA_UNAUTHENTICATED, MAX_TOPIC_NAME, MIB
 from flyq.protocol.assembler import RECEIVE_BUFFER, ByteBudget, Frame
 from flyq.records.header import HEADER_SIZE
 from tests.support.kafka.listener import request_bytes, sized
 from tests.support.seed import SEED
 
 MAX_BATCH, MAX_PART = 3000, 4000
+FIRST_RESERVATION = KIB + 32 + MAX_TOPIC_NAME
+"""A later part reserves 1 KiB beyond the request's header and the topic's name, which it repeats."""
 
 
 def decoded(request: bytes, version: int) -> p.ProduceRequest:
@@ -64,7 +66,8 @@ def test_the_parts_hold_every_batch_in_order_and_stay_within_their_reservation(v
             count, reserved, held = random.randint(1, request.wanted), request.reservation, request.held
             finished, data = request.feed(data[:count]), data[count:]
             assert all(len(part) <= reserved for part in finished) and request.held <= request.reservation <= MAX_PART
-            assert finished or request.reservation <= reserved or held < 1100, "much is held while more is awaited"
+            if not finished and request.reservation > reserved:
+                assert held <= FIRST_RESERVATION, "much is held while more is awaited"
             parts += finished
         found = [decoded(bytes(part), version) for part in parts]
         assert batches(*found) == [(name, index, reduced(batch)) for name, index, batch in batches(whole)]
