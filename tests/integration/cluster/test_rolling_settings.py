@@ -10,6 +10,7 @@ import pytest
 
 from flyq.app.config import KEYS, NAMED_SECTIONS
 from flyq.host.ports import free_ports
+from flyq.model.errors import OffsetOutOfRange
 from tests.support.clusters.cluster import ProcessCluster
 
 PARTITIONS = 3
@@ -184,7 +185,10 @@ async def test_a_broker_that_missed_a_longer_retention_keeps_the_records(tmp_pat
             return {tp.topic for tp, state in partitions.items() if state.leader == missed.node_id} == {"t", "week"}
 
         async def week_has_expired():
-            return len(await keys_of(client, "week")) <= PARTITIONS  # the active segments stay
+            try:
+                return len(await keys_of(client, "week")) <= PARTITIONS  # the active segments stay
+            except OffsetOutOfRange:  # retention has overtaken the read
+                return False
 
         await cluster.until(leads_both, "it leads a partition of each topic")
         ten_days_ago = int((time.time() - 10 * 86_400) * 1000)
