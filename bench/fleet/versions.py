@@ -20,7 +20,6 @@ from bench import disks
 from bench.event_loop import loop_factory
 from bench.fleet.brokers import brokers_for
 from bench.fleet.clients import FRANZ_GO
-from bench.fleet.plan import is_idle
 from bench.fleet.workloads import measure_workload, write_input
 from bench.headline.brokers import temporary_topic
 from bench.headline.command import positive
@@ -35,11 +34,7 @@ from bench.source_tree import CannotCompare
 from bench.systems.programs import Unavailable
 from bench.table import format_number, text_table
 
-ROWS = {
-    f"{row.setup}/{row.action}": row
-    for row in plan.ROWS
-    if row.system == "flyq" and row.client == FRANZ_GO and not is_idle(row)
-}
+ROWS = {f"{row.setup}/{row.action}": row for row in plan.ROWS if row.system == "flyq" and row.client == FRANZ_GO}
 _UNITS = {"rate": "/s", "p50": "ms", "p99": "ms", "broker_cpu": "us", "memory": "MiB"}
 _HEADER = ("row", "metric", "base", "head", "unit", "head / base", "range")
 

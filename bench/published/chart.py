@@ -7,7 +7,7 @@ from collections.abc import Callable
 from html import escape
 
 from bench.published.comparison import Comparison, compare
-from bench.published.plan import PLAIN_INSTALL, SECTIONS, Section
+from bench.published.plan import SECTIONS
 from bench.published.results import Results
 
 _WIDTH, _LEFT, _RIGHT, _TOP, _STEP = 760, 290, 640, 48, 21
@@ -38,17 +38,11 @@ def _bar(comparison: Comparison, y: int, position: Callable[[float], float]) -> 
     ]
 
 
-def _is_drawn(section: Section, results: Results) -> bool:
-    if not section.other or (section == PLAIN_INSTALL and not results.is_compiled):
-        return False
-    return any(str(line.row) in results.source(line).runs for line in section.lines)
-
-
 def draw(results: Results) -> str:
     """Return an SVG image with a bar for each line that compares two systems."""
-    sections = [section for section in SECTIONS if _is_drawn(section, results)]
+    sections = [section for section in SECTIONS if section.other]
     comparisons = {line: compare(results, line) for section in sections for line in section.lines}
-    ends = [math.log2(end) for each in comparisons.values() if each for end in (each.low, each.high)]
+    ends = [math.log2(end) for each in comparisons.values() for end in (each.low, each.high)]
     first, last = math.floor(min([-2, *ends])), math.ceil(max([2, *ends]))
 
     def position(ratio: float) -> float:
@@ -67,8 +61,7 @@ def draw(results: Results) -> str:
         for line in section.lines:
             y += _STEP
             parts.append(_text(12, y, line.label))
-            comparison = comparisons[line]
-            parts += _bar(comparison, y, position) if comparison else [_text(_WIDTH - 12, y, "no figure", "end")]
+            parts += _bar(comparisons[line], y, position)
     height = y + _STEP
     head = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" height="{height}" viewBox="0 0 {_WIDTH} {height}">',

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from bench.published.plan import Line
 from bench.published.results import Results
 
-_RESOURCES = ("memory", "core_share", "broker_cpu")
+_RESOURCES = ("memory", "broker_cpu")
 
 
 class Comparison(NamedTuple):
@@ -23,13 +23,9 @@ class Comparison(NamedTuple):
         return self.low <= 1 <= self.high
 
 
-def compare(results: Results, line: Line) -> Comparison | None:
-    """Return None unless both systems have a figure."""
-    results = results.source(line)
-    own = results.figure(line.row, line.metric)
-    other = results.figure(line.reference, line.metric) if line.reference else None
-    if not own or not other:
-        return None
+def compare(results: Results, line: Line) -> Comparison:
+    """Compare the two rows of a line that has a reference."""
+    other, own = (results.figure(row, line.metric) for row in line.rows)
     top, bottom = (own, other) if line.metric == "rate" else (other, own)
     ratio = top.median / bottom.median
     better, worse = ("less", "more") if line.metric in _RESOURCES else ("faster", "slower")

@@ -25,8 +25,8 @@ PRODUCE, CONSUME = "tool-produce", "tool-consume"
 PLAIN, JSON = "1kB", "json"
 """The values of `Setup.shape`: the tool's own random letters, or JSON documents that are compressed with zstd."""
 
-_RECORDS = {1: 500_000, 3: 250_000}
-"""By cluster size. The tools take a number of records instead of a duration."""
+_RECORDS = 500_000
+"""The tools take a number of records instead of a duration."""
 _SMOKE_RECORDS = 1_000
 _RECORD_BYTES = 1_000
 _DOCUMENTS = 10_000
@@ -77,7 +77,7 @@ def _payload_arguments(shape: str, directory: Path) -> list[str]:
 
 async def produce(row: Row, topic: Topic, options: Options) -> Sample:
     """Fill an empty topic. Raises `RuntimeError` unless it then has every record."""
-    records = _SMOKE_RECORDS if options.smoke else _RECORDS[row.setup.nodes]
+    records = _SMOKE_RECORDS if options.smoke else _RECORDS
     arguments = ["--throughput", "-1", *_payload_arguments(row.setup.shape, options.directory)]
     sample = await _run("ProducerPerformance", arguments, _PRODUCED, topic, records, options)
     verify(records, await topic.count_records())

@@ -1,4 +1,4 @@
-"""The lines of the results page, and the order in which their rows are measured."""
+"""The lines of the results and sizing pages, and the order in which their rows are measured."""
 
 from __future__ import annotations
 
@@ -50,8 +50,6 @@ class Group(NamedTuple):
     """How long Kafka repeats the workload before a run can count."""
     seconds: float = 3
     """The length of a run."""
-    optional: bool = False
-    """Whether earlier groups may use this group's time to repeat their runs."""
     idle_polling: bool = True
     """Whether idle cores are kept from halting. With more busy processes than cores, that takes CPU time from them."""
 
@@ -78,10 +76,20 @@ def _response_times(label: str, row: Row) -> tuple[Line, Line]:
     return Line(f"{label}, median", row, None, "p50"), Line(f"{label}, 99th percentile", row, None, "p99")
 
 
-def _tool(nodes: int, shape: str, action: str) -> Line:
+def _tool(shape: str, action: str) -> Line:
+    verb = action.removeprefix("tool-").capitalize()
     records = "1 kB records" if shape == kafka_tools.PLAIN else "compressed JSON"
-    label = f"{'Three brokers: ' * (nodes > 1)}{action.removeprefix('tool-')} {records}"
-    return _on_both(label[0].upper() + label[1:], Row(Setup(nodes, shape=shape), action, "flyq", kafka_tools.JAVA))
+    return _on_both(f"{verb} {records}", Row(Setup(shape=shape), action, "flyq", kafka_tools.JAVA))
+
+
+def _with_defaults(label: str, action: str, headline: str = "") -> Line:
+    """Compare one broker of each system with its defaults, so that only FlyQ flushes."""
+    return Line(label, _fleet(action, _ONE_FSYNC), _fleet(action, _ONE)._replace(system="kafka"), headline=headline)
+
+
+def _by_flush_time(label: str, action: str, on_own_disk: Setup) -> tuple[Line, ...]:
+    setups = on_own_disk, *(Setup(1, "fsync", disk=disk) for disk in (disks.FLUSH_2_MS, disks.FLUSH_8_MS))
+    return tuple(Line(label, _fleet(action, setup)) for setup in setups)
 
 
 def _plain(line: Line) -> Line:
@@ -93,7 +101,10 @@ def _worker(label: str, action: str, client: str) -> Line:
     return Line(label, Row(_QUEUE, action, "flyq", client), celery)
 
 
-_ONE, _ONE_FSYNC, _THREE, _THREE_FSYNC = Setup(1), Setup(1, "fsync"), Setup(3), Setup(3, "fsync")
+_ONE = Setup(1)
+_ONE_FSYNC = Setup(1, "fsync")
+_THREE_FSYNC = Setup(3, "fsync")
+_THREE_DEFAULT = Setup(3, "default")
 _QUEUE = Setup(1, "fsync", 1)
 _START = Row(Setup(partitions=1), "start", "flyq")
 _LATENCY = _START._replace(action="paced-end-to-end")
@@ -105,9 +116,7 @@ _FLYQ_CLIENT = (
     _python("Produce with fsync", "produce", "send", _ONE_FSYNC, "The same, while both flush"),
     _python("Consume, `async for`", "consume", "async-for", _ONE, "Consume in one process"),
     _python("Consume, synchronous `for`", "consume", "sync-for", _ONE),
-    _python("Three brokers: produce", "produce", "send", _THREE),
     _python("Three brokers: produce with fsync", "produce", "send", _THREE_FSYNC),
-    _python("Three brokers: consume", "consume", "async-for", _THREE_FSYNC),
     _on_both("Delivery time, median", _LATENCY, "p50"),
     _on_both("Delivery time, 99th percentile", _LATENCY, "p99"),
 )
@@ -128,8 +137,7 @@ _CONFLUENT = (
     Line("Share consumer on a backlog", Row(_QUEUE, "backlog", "flyq", "confluent"), KAFKA_BACKLOG),
 )
 _TOOLS = tuple(
-    _tool(nodes, shape, action)
-    for nodes in (1, 3)
+    _tool(shape, action)
     for action in (kafka_tools.PRODUCE, kafka_tools.CONSUME)
     for shape in (kafka_tools.PLAIN, kafka_tools.JSON)
 )
@@ -141,13 +149,14 @@ _SMALL_CLIENTS = (
     _on_both(_COMMITS, _fleet("commit-50", _ONE), headline=f"{_COMMITS} (only FlyQ flushes them)"),
     _on_both("4 readers replaying 10 kB records", _fleet("replay-4", _ONE)),
     _on_both("Delivery time to 20 groups, median", _fleet("follow-20-500", _ONE), "p50"),
-    _on_both("Broker CPU for 2,000 idle consumers", _fleet("idle-2000-500", _ONE), "core_share"),
 )
 _FEW_CLIENTS = (
     _on_both("One producer", _fleet("produce-1", _ONE)),
-    _on_both("One producer with fsync", _fleet("produce-1", _ONE_FSYNC)),
+    _with_defaults(
+        "One producer (only FlyQ flushes)", "produce-1", "One producer, one record at a time (only FlyQ flushes)"
+    ),
     _on_both("12 producers", _fleet("produce-12", _ONE)),
-    _on_both("12 producers with fsync", _fleet("produce-12", _ONE_FSYNC)),
+    _with_defaults("12 producers (only FlyQ flushes)", "produce-12"),
     _on_both("One group committing offsets", _fleet("commit-1", _ONE)),
     _on_both("8 groups committing offsets", _fleet("commit-8", _ONE)),
 )
@@ -164,12 +173,16 @@ _JOURNALED = (
     _on_disk("ext4: one producer", disks.EXT4, "produce-1"),
     _on_disk("ext4: one group committing offsets", disks.EXT4, "commit-1"),
 )
-_SLOW_FLUSHES = (
-    _on_disk("One producer", disks.FLUSH_2_MS, "produce-1"),
-    _on_disk("12 producers", disks.FLUSH_2_MS, "produce-12"),
-    _on_disk("One group committing offsets", disks.FLUSH_2_MS, "commit-1"),
-    _on_disk("8 groups committing offsets", disks.FLUSH_2_MS, "commit-8"),
+SIZING = (
+    _by_flush_time("One producer", "produce-1", _ONE_FSYNC),
+    _by_flush_time("12 producers", "produce-12", _ONE_FSYNC),
+    _by_flush_time("100 producers", "produce-100", _ONE_FSYNC),
+    # A commit is flushed whatever its topic's policy.
+    _by_flush_time("One group committing offsets", "commit-1", _ONE),
+    _by_flush_time("8 groups committing offsets", "commit-8", _ONE),
+    _by_flush_time("50 groups committing offsets", "commit-50", _ONE),
 )
+"""The table of the sizing page. Each workload runs on the machine's own disk, and with flushes of 2 and 8 ms."""
 _SLOW_DISK = Setup(1, "fsync", disk=disks.FLUSH_2_MS)
 _FIXED_RATES = (
     *_response_times("1,000 writes/s", _fleet("produce-12-1000", _ONE_FSYNC)),
@@ -181,17 +194,12 @@ _QUIET_TOPIC = _response_times("A write", _fleet("quiet-1500", Setup(3, "fsync",
 _DEFAULTS = (
     _on_both(
         "100 producers, 12 partitions",
-        _fleet("produce-100", Setup(3, "default")),
+        _fleet("produce-100", _THREE_DEFAULT),
         headline="100 producers on three brokers (only FlyQ flushes)",
     ),
     _on_both("100 producers, 120 partitions", _fleet("produce-100", Setup(3, "default", 120))),
 )
-_COMPACTION = (
-    _on_both("Broker CPU per record, 100 per batch", compaction.COMPACT, "broker_cpu"),
-    _on_both("Broker CPU per record, 100 per batch with zstd", compaction.COMPACT_ZSTD, "broker_cpu"),
-    _on_both("Broker CPU per record, one per batch", compaction.COMPACT_SINGLE, "broker_cpu"),
-    _on_both("Another topic's delivery time, 99th percentile", compaction.DELIVERY, "p99"),
-)
+_COMPACTION = (_on_both("Broker CPU per record", compaction.COMPACT, "broker_cpu"),)
 _PLAIN = (
     *map(_plain, _SMALL_CLIENTS[:3]),
     *(_plain(line)._replace(label=f"Three brokers: {line.label}") for line in _DEFAULTS),
@@ -216,29 +224,25 @@ _STARTUP, _MEMORY = "Start to the first acknowledged record", "Memory of an idle
 _FOOTPRINT = (_on_both(_STARTUP, _START, "seconds", _STARTUP), _on_both(_MEMORY, _START, "memory", _MEMORY))
 _CLUSTER = (
     Line("Job start after its write is acknowledged, median", Row(Setup(3, "fsync", 3), "paced", "flyq"), None, "p50"),
-    Line(_MEMORY, _START._replace(setup=Setup(3, partitions=1)), None, "memory"),
     Line("Pause in writes when the leader is killed", _FAILOVER, None, "kill"),
     Line("Pause in writes when the leader hangs", _FAILOVER, None, "pause"),
     Line("Pause in writes when the leader restarts cleanly", _FAILOVER, None, "planned"),
 )
 _SECURITY = (
-    Line(_PRODUCERS, _fleet("produce-100", _THREE_FSYNC)),
-    Line("The same with TLS, logins and ACLs", _fleet("produce-100", _THREE_FSYNC._replace(shape=SECURE))),
-)
-_SECURE_REPLAY = (
-    Line("4 readers replaying 10 kB records", _fleet("replay-4", _THREE_FSYNC)),
-    Line("The same with TLS, logins and ACLs", _fleet("replay-4", _THREE_FSYNC._replace(shape=SECURE))),
+    Line(_PRODUCERS, _fleet("produce-100", _THREE_DEFAULT)),
+    Line("The same with TLS, logins and ACLs", _fleet("produce-100", _THREE_DEFAULT._replace(shape=SECURE))),
+    Line("4 readers replaying 10 kB records", _fleet("replay-4", _THREE_DEFAULT)),
+    Line("The same with TLS, logins and ACLs", _fleet("replay-4", _THREE_DEFAULT._replace(shape=SECURE))),
 )
 SECTIONS = (
     Section("FlyQ's Python client", "Kafka", _FLYQ_CLIENT),
     Section("Copying a topic", "Kafka", _COPIES),
     Section("confluent-kafka on both brokers", "Kafka", _CONFLUENT),
     Section("Kafka's performance tools", "Kafka", _TOOLS),
-    Section("Many small clients", "Kafka", _SMALL_CLIENTS),
     Section("A few clients", "Kafka", _FEW_CLIENTS),
+    Section("Many small clients", "Kafka", _SMALL_CLIENTS),
     Section("One core each", "Kafka", _PINNED),
     Section("Journaled file systems", "", _JOURNALED),
-    Section("Flushes of 2 ms", "", _SLOW_FLUSHES),
     Section("Response times at fixed rates", "", _FIXED_RATES),
     Section("A quiet topic beside a busy one", "", _QUIET_TOPIC),
     Section("Three brokers with their defaults", "Kafka", _DEFAULTS),
@@ -250,9 +254,11 @@ SECTIONS = (
     Section("Startup and memory", "Kafka", _FOOTPRINT),
     Section("A FlyQ cluster", "", _CLUSTER),
     Section("The cost of security", "", _SECURITY),
-    Section("A replay over TLS", "", _SECURE_REPLAY),
 )
-LINES = tuple(line for section in SECTIONS for line in section.lines)
+LINES = (
+    *(line for section in SECTIONS for line in section.lines),
+    *(line for workload in SIZING for line in workload),
+)
 ROWS = tuple(dict.fromkeys(row for line in LINES for row in line.rows))
 
 
@@ -279,7 +285,11 @@ STAGES = (
         Group(_rows("1n-os", "produce-100"), 135, warm_up=35, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n-fsync", "produce-100"), 50, warm_up=6),
         Group(_rows("1n", "commit-50"), 105, warm_up=15, seconds=_HEADLINE_SECONDS),
-        *(Group(line.rows, 25, warm_up=4, seconds=2) for line in (*_PINNED, *_FEW_CLIENTS)),
+        *(Group(line.rows, 25, warm_up=4, seconds=2) for line in _PINNED),
+        Group(_rows("1n", "produce-1"), 100, warm_up=15, seconds=_HEADLINE_SECONDS),
+        Group(_rows("1n", "produce-12"), 35, warm_up=4, seconds=2),
+        Group(_rows("1n", "commit-1"), 25, warm_up=4, seconds=2),
+        Group(_rows("1n", "commit-8"), 25, warm_up=4, seconds=2),
         Group(_rows("1n", "follow-20-500"), 40, warm_up=15, seconds=2),
         Group(_rows("1n", "replay-4"), 40, warm_up=8, seconds=2),
         Group(_rows("1n", "paced-end-to-end"), 40, warm_up=8),
@@ -292,29 +302,22 @@ STAGES = (
         Group(_rows("1n", "copy"), 170, warm_up=8),
         Group(_rows("1n", copying.COPY_FEW_KEYS), 140, warm_up=8),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
-        Group(_rows("1n", "delivery"), 220, warm_up=10, seconds=10),
-        Group(_rows("1n", "compact"), 480, warm_up=10),
-        Group(_rows("1n", "idle-2000-500"), 340, warm_up=15, seconds=2),
+        Group(_rows("1n", "compact"), 160, warm_up=10),
+        Group(_rows("1n", "produce-12-1000"), 12, seconds=2),
+        Group(_rows("1n", "commit-8-500"), 12, seconds=2),
     ),
-    tuple(Group((row,), 12, seconds=2) for row in _rows_of(*_JOURNALED, *_SLOW_FLUSHES, *_FIXED_RATES)),
+    tuple(Group((row,), 12, seconds=2) for row in ROWS if row.setup.disk and row.setup.nodes == 1),
     (Group(_rows("1n", "start"), 35),),
     (Group(_rows("1n", "concurrent"), 45, seconds=2), Group(_rows("1n", "solo"), 45, seconds=2)),
     (Group(_rows("1n", "pool"), 70), Group(_rows("1n", "django"), 60, seconds=2)),
-    (Group(_rows("3n", "start"), 20), Group(_rows("3n", "paced"), 20), Group(_rows_of(*_QUIET_TOPIC), 25)),
+    (Group(_rows("3n", "paced"), 20), Group(_rows_of(*_QUIET_TOPIC), 25)),
     (
         # After one minute of small requests, three JVMs on two cores have only half of their final rate.
-        Group(_rows("3n-default-12p", "produce-100"), 445, warm_up=300, seconds=_HEADLINE_SECONDS, idle_polling=False),
+        Group(_rows("3n-default-12p", "produce-100"), 480, warm_up=300, seconds=_HEADLINE_SECONDS, idle_polling=False),
         Group(_rows("3n-default-120p", "produce-100"), 150, warm_up=60, idle_polling=False),
-        Group(_rows("3n-os", "produce"), 230, warm_up=150, idle_polling=False),
-        Group(_rows("3n-fsync", "produce"), 65, warm_up=12, idle_polling=False),
-        Group(_rows("3n", "consume"), 65, warm_up=8),
-        Group(_rows("3n", kafka_tools.PRODUCE), 190, warm_up=30, idle_polling=False),
-        Group(_rows("3n", kafka_tools.CONSUME), 110, warm_up=8, idle_polling=False),
+        Group(_rows("3n", "produce"), 200, warm_up=120, idle_polling=False),
     ),
-    (Group(_rows("3n", "failover"), 50, optional=True),),
-    (
-        Group(_rows("3n-fsync", "produce-100"), 45, optional=True),
-        Group(_rows("3n-fsync", "replay-4"), 60, seconds=2, optional=True),
-    ),
+    (Group(_rows("3n", "replay-4"), 60, seconds=2),),
+    (Group(_rows("3n", "failover"), 50),),
 )
 """The groups of a stage share their brokers."""

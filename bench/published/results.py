@@ -11,7 +11,6 @@ import msgspec
 
 from bench.headline.meter import Sample
 from bench.headline.plan import Row
-from bench.published.plan import SECTIONS, Line
 
 RUNS = 3
 MAX_OTHER_CORES = 0.15
@@ -70,13 +69,6 @@ class Results(msgspec.Struct, omit_defaults=True):
     machine: dict[str, Any]
     versions: dict[str, str]
     runs: dict[str, list[Run]] = {}
-    supplement: Results | None = None
-    """The runs of sections that were added or measured again later, from another commit."""
-
-    @property
-    def is_compiled(self) -> bool:
-        """Whether the brokers ran the compiled wheel, and all Python code an interpreter built with PGO."""
-        return self.versions.get("core") == "compiled"
 
     def add(self, row: Row, run: Run) -> None:
         self.runs.setdefault(str(row), []).append(run)
@@ -93,19 +85,12 @@ class Results(msgspec.Struct, omit_defaults=True):
     def missing_rounds(self, rows: Iterable[Row]) -> int:
         return max(RUNS - min(len(self.samples(row)) for row in rows), 0)
 
-    def source(self, line: Line) -> Results:
-        """Return the results to show for a line. Sections share rows, but each shows only runs that alternated."""
-        lines = next((section.lines for section in SECTIONS if line in section.lines), (line,))
-        names = {str(row) for other in lines for row in other.rows}
-        return self.supplement if self.supplement and names <= self.supplement.runs.keys() else self
-
-    def figure(self, row: Row, metric: str) -> Figure | None:
-        """Return None if too few runs count."""
+    def figure(self, row: Row, metric: str) -> Figure:
         values = [sample[metric] for sample in self.samples(row)]
-        return Figure(statistics.median(values), min(values), max(values)) if len(values) >= RUNS else None
+        return Figure(statistics.median(values), min(values), max(values))
 
-    def refusals(self, required: Iterable[Row] = ()) -> list[str]:
-        """Return the reasons not to publish these results. Each row in `required` must have a figure."""
+    def refusals(self, required: Iterable[Row]) -> list[str]:
+        """Return the reasons not to publish these results. Each row in `required` must have `RUNS` runs that count."""
         runs = [run for runs in self.runs.values() for run in runs]
         commits = sorted({self.versions["commit"], *(run.commit for run in runs)})
         checks = {
@@ -114,10 +99,14 @@ class Results(msgspec.Struct, omit_defaults=True):
             "the results include smoke runs": any(run.smoke for run in runs),
             "the accelerator is off": self.versions["accelerator"] != "on",
         }
-        reasons = [reason for reason, applies in checks.items() if applies]
-        for row in required:
+        return [reason for reason, applies in checks.items() if applies] + self.shortfalls(required)
+
+    def shortfalls(self, rows: Iterable[Row]) -> list[str]:
+        """Describe each of these rows that has too few runs that count."""
+        reasons = []
+        for row in rows:
             if (count := len(self.samples(row))) < RUNS:
                 rejected = Counter(rejection(row, run) for run in self.runs.get(str(row), []))
                 causes = "".join(f"; {cause}: {number}" for cause, number in rejected.items() if cause)
                 reasons.append(f"{row} has {count} of {RUNS} runs{causes}")
-        return reasons + (self.supplement.refusals() if self.supplement else [])
+        return reasons

@@ -16,7 +16,7 @@ _MIN_REPEATS = 4
 
 def allowance(group: Group, later: Sequence[Group], remaining: float) -> float:
     """Return the seconds during which a group may repeat runs: its estimate and half of the spare time."""
-    spare = remaining - group.estimate - sum(other.estimate for other in later if not other.optional)
+    spare = remaining - group.estimate - sum(other.estimate for other in later)
     return group.estimate + max(spare, 0) / 2
 
 

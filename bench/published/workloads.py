@@ -13,7 +13,7 @@ from bench.compaction.runner import CompactionRunner
 from bench.fleet import workloads as fleet
 from bench.fleet.brokers import brokers_for
 from bench.fleet.clients import FRANZ_GO
-from bench.fleet.plan import SECURE, is_idle
+from bench.fleet.plan import SECURE
 from bench.headline import latency
 from bench.headline.brokers import Topic, run_client, temporary_topic
 from bench.headline.meter import Sample
@@ -46,7 +46,7 @@ class Workloads(Runner):
             elif row.action == kafka_tools.CONSUME:
                 topic = await stack.enter_async_context(temporary_topic(brokers, row.setup))
                 await kafka_tools.produce(row, topic, options)
-            elif row.client == FRANZ_GO and not is_idle(row):
+            elif row.client == FRANZ_GO:
                 topic = await stack.enter_async_context(temporary_topic(brokers, row.setup))
                 await fleet.write_input(row, topic, options)
             with suppress(GeneratorExit):  # a normal exit deletes the topic
@@ -55,12 +55,9 @@ class Workloads(Runner):
                     yield await (self._run_clients(row, topic) if topic else self.measure_once(row))
 
     async def _fill(self, producer: Row, topic: Topic) -> None:
-        options = self._options
-        if producer.setup.nodes > 1:  # replicated writes are slower, and a short topic would mostly time new groups
-            options = options._replace(seconds=2 * options.seconds)
         if producer.client == "confluent":  # larger batches are faster to read
             producer = producer._replace(client="linger-confluent")
-        await run_client(producer, topic, options)
+        await run_client(producer, topic, self._options)
 
     async def _run_clients(self, row: Row, topic: Topic) -> Sample:
         await self._wait_until_idle()
@@ -68,13 +65,11 @@ class Workloads(Runner):
             return await kafka_tools.produce(row, topic, self._options)
         if row.action == kafka_tools.CONSUME:
             return await kafka_tools.consume(topic, self._options)
-        if is_idle(row):
-            return await fleet.measure_idle_consumers(row, topic, self._options)
         return await (fleet.measure_workload if row.client == FRANZ_GO else run_client)(row, topic, self._options)
 
     async def measure_once(self, row: Row) -> Sample:
         seconds = self._options.seconds
-        if row.action in ("produce", kafka_tools.PRODUCE) or is_idle(row):
+        if row.action in ("produce", kafka_tools.PRODUCE):
             async with temporary_topic(await self._brokers(row.system), row.setup) as topic:
                 return await self._run_clients(row, topic)
         if row.action == "start":

@@ -6,7 +6,7 @@ import math
 import os
 import re
 import sysconfig
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Iterable, Mapping
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -24,13 +24,23 @@ from bench.published.chart import draw
 from bench.published.comparison import compare
 from bench.published.idle_polling import idle_polling
 from bench.published.other_load import OtherLoad, Process, outside, read_processes, stolen_share
-from bench.published.plan import LINES, MANY_PRODUCERS, MANY_PRODUCERS_ON_PLAIN_INSTALL, ROWS, SECTIONS, STAGES, Group
+from bench.published.plan import (
+    LINES,
+    MANY_PRODUCERS,
+    MANY_PRODUCERS_ON_PLAIN_INSTALL,
+    ROWS,
+    SECTIONS,
+    SIZING,
+    STAGES,
+    Group,
+)
 from bench.published.results import BUSY, COLD, WARM_UP, Figure, Results, Run, rejection
 from bench.published.turns import Turns, allowance
 from bench.published.workloads import Workloads
 
 LINE = LINES[0]
 KAFKA, OWN = LINE.rows
+MACHINE = {"cpu": "A", "cores": 2, "memory_mib": 1024, "system": "Linux", "filesystem": "xfs", "fdatasync_ms": 0.5}
 
 
 def make_run(value: float = 1, **changes: Any) -> Run:
@@ -40,7 +50,13 @@ def make_run(value: float = 1, **changes: Any) -> Run:
 
 def make_results(own: Iterable[float] = (), kafka: Iterable[float] = ()) -> Results:
     runs = {str(OWN): list(map(make_run, own)), str(KAFKA): list(map(make_run, kafka))}
-    return Results({}, {"commit": "abc", "accelerator": "on", "python": "3.11"}, runs)
+    return Results(dict(MACHINE), {"commit": "abc", "accelerator": "on", "python": "3.11"}, runs)
+
+
+def make_whole_run(values: Mapping[Row, Iterable[float]]) -> Results:
+    results = make_results()
+    results.runs = {str(row): list(map(make_run, values.get(row, [7, 7, 7]))) for row in ROWS}
+    return results
 
 
 @pytest.mark.parametrize(
@@ -64,10 +80,10 @@ def test_an_unsound_run_is_refused(changes: dict[str, Any], reason: str) -> None
     assert reason in "\n".join(results.refusals([KAFKA]))
 
 
-def test_a_figure_needs_three_runs_and_ignores_rejected_ones() -> None:
+def test_a_figure_ignores_rejected_runs() -> None:
     results = make_results([90, 10])
     results.add(OWN, make_run(1000, other_cores=1))
-    assert results.figure(OWN, "rate") is None
+    assert results.missing_rounds([OWN]) == 1
     results.add(OWN, make_run(20))
     assert results.figure(OWN, "rate") == Figure(20, 10, 90)
 
@@ -92,81 +108,79 @@ def test_a_jvm_must_be_warm_in_two_consecutive_runs() -> None:
     assert not results.is_first_warm_run(KAFKA, warm)
 
 
-def test_refused_results_are_neither_saved_nor_rendered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command, "RESULTS_FILE", tmp_path / "published.json")
-    results, path = make_results([1, 2, 3]), tmp_path / "runs.json"
-    assert command.publish(results, partial=False) == 1
-    results.versions["accelerator"] = "off"
+@pytest.mark.parametrize("missing", [ROWS[0], ROWS[-1]], ids=str)
+def test_only_a_whole_run_is_published_or_rendered(missing, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command, "RESULTS_FILE", published := tmp_path / "published.json")
+    monkeypatch.setattr(command, "ROOT", tmp_path)
+    monkeypatch.setattr("subprocess.run", lambda *_, **__: SimpleNamespace(returncode=0))
+    results, path = make_whole_run({missing: [1, 2]}), tmp_path / "runs.json"
     save_json(results, path)
-    assert command.main(["--report", "--partial", "--results", str(path)]) == 1
-    assert list(tmp_path.iterdir()) == [path]
-    with pytest.raises(ValueError, match="the accelerator is off"):
+    assert command.publish(results) == 1
+    assert not published.exists()
+    with pytest.raises(ValueError, match="has 2 of 3 runs"):
         page.load(path)
 
-
-def test_a_supplement_adds_a_section_and_names_its_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command, "RESULTS_FILE", path := tmp_path / "published.json")
-    monkeypatch.setattr(command, "ROOT", tmp_path)
-    monkeypatch.setattr("subprocess.run", lambda *_, **__: SimpleNamespace(returncode=0))
-    [section] = (section for section in SECTIONS if section.title == "Isolated handlers")
-    full, rows = msgspec.structs.replace(page.load(), supplement=None), section.lines[0].rows
-    full.runs = {str(row): [make_run(commit=full.versions["commit"])] * 3 for row in ROWS if row not in rows}
-    save_json(full, path)
-    added = Results(full.machine, full.versions | {"commit": "abc"})
-    assert command.publish(added, partial=False, supplement=True) == 1
-    added.runs = {str(row): [make_run(777)] * 3 for row in ROWS}
-    assert command.publish(added, partial=False, supplement=True) == 0
-    assert re.search(r"777/s.*at commit `abc`", page.table(section, page.load(path)), re.DOTALL)
-    assert page.table(SECTIONS[0], page.load(path)) == page.table(SECTIONS[0], full)
+    results.add(missing, make_run(3))
+    assert command.publish(results) == 0
+    assert page.load(published) == results
 
 
-@pytest.mark.parametrize("again", SECTIONS, ids=lambda section: section.title)
-def test_a_supplement_does_not_change_sections_that_share_rows_with_it(again) -> None:
-    published = page.load()
-    full = Results(published.machine, published.versions, {str(row): [make_run(5)] * 3 for row in ROWS})
-    runs = {str(row): [make_run(777)] * 3 for line in again.lines for row in line.rows}
-    both = msgspec.structs.replace(full, supplement=Results(full.machine, full.versions, runs))
-    assert [section for section in SECTIONS if page.table(section, both) != page.table(section, full)] == [again]
-    assert {compare(both, line).ratio for line in LINES if line.reference} == {1}
+def test_results_without_the_accelerator_are_refused() -> None:
+    results = make_whole_run({})
+    results.versions["accelerator"] = "off"
+    assert results.refusals(ROWS) == ["the accelerator is off"]
 
 
-def test_a_section_can_be_measured_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command, "RESULTS_FILE", path := tmp_path / "published.json")
-    monkeypatch.setattr(command, "ROOT", tmp_path)
-    monkeypatch.setattr("subprocess.run", lambda *_, **__: SimpleNamespace(returncode=0))
-    old = page.load()
-    runs = {str(row): [make_run(commit=old.versions["commit"])] * 3 for row in ROWS}
-    save_json(Results(old.machine, old.versions, runs), path)
-    new = Results(old.machine, old.versions | {"commit": "abc"}, {name: [make_run(777)] * 3 for name in runs})
-    assert command.publish(new, partial=False, supplement=True, again=["Compaction"]) == 0
-    published = page.load(path)
-    for text in ("777", "at commit `abc`"):
-        assert [section.title for section in SECTIONS if text in page.table(section, published)] == ["Compaction"]
-    assert command.supplement_rows() == command.supplement_rows(["Compaction"]), "the next supplement replaces this one"
-    with pytest.raises(ValueError, match="no section"):
-        command.supplement_rows(["Compression"])
+def test_a_run_resumes_only_on_the_same_machine_and_versions(tmp_path: Path) -> None:
+    saved, path = make_results([1, 2]), tmp_path / "runs.json"
+    save_json(saved, path)
+    new = make_results()
+    new.machine["fdatasync_ms"] = 0.6
+    assert command.resume(path, new) == saved
+
+    new.machine["cpu"] = "B"
+    new.versions["python"] = "3.13"
+    with pytest.raises(ValueError, match="differ in python, cpu"):
+        command.resume(path, new)
 
 
-def test_a_full_run_names_its_build_and_machine_once() -> None:
-    old = page.load()
-    new = Results(old.machine, old.versions | {"core": "compiled"}, {str(row): [make_run(7)] * 3 for row in ROWS})
-    assert re.search(r"compiled core, on Python \S+ with profile", page.headlines(new))
-    assert "".join([page.environment(new), *(page.table(one, new) for one in SECTIONS)]).count(" cores of ") == 1
-    assert page.plain_install(new).count("| 7/s") == 10 and "A plain install" in draw(new)
-    del new.versions["core"]
-    assert re.search(r"interpreted core, on Python \S+ without profile", page.headlines(new))
-    assert "|" not in page.plain_install(new) and "A plain install" not in draw(new)
+def test_each_row_of_the_readme_can_be_repeated_by_its_label(capsys: pytest.CaptureFixture[str]) -> None:
+    for line in LINES:
+        if line.headline:
+            rows = command.rows_of(command.select_stages([line.headline]))
+            assert set(line.rows) <= set(rows) < set(ROWS)
+            assert command.show(make_whole_run({line.row: [3, 3, 3]}), rows) == 0
+            assert re.search(rf"{re.escape(line.headline)} +3\D+ +7\D+ +2\.3×", capsys.readouterr().out)
+
+
+def test_a_selected_row_that_lacks_runs_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+    assert command.show(make_results([1, 2, 3], [1]), LINE.rows) == 1
+    assert f"{KAFKA} has 1 of 3 runs" in capsys.readouterr().err
 
 
 def test_the_readme_separates_brokers_from_clients_and_compares_the_builds() -> None:
-    results = make_results()
-    results.versions["core"] = "compiled"
-    rates = {MANY_PRODUCERS.row: 14, MANY_PRODUCERS_ON_PLAIN_INSTALL.row: 5}
-    results.runs = {str(row): [make_run(rates.get(row, 7))] * 3 for row in ROWS}
+    results = make_whole_run({MANY_PRODUCERS.row: [14] * 3, MANY_PRODUCERS_ON_PLAIN_INSTALL.row: [5] * 3})
     brokers, clients, build = page.headlines(results).split("\n\n")
     assert f"| {MANY_PRODUCERS.headline} | 14/s | 7/s | 2.0× faster |" in brokers
     assert LINE.headline in clients and LINE.headline not in brokers
     assert "is 1.4× slower instead of 2.0× faster" in build
+
+
+def test_the_sizing_table_has_a_column_for_each_flush_time() -> None:
+    values = {"": 900, "2ms": 400, "8ms": 100}
+    results = make_whole_run({line.row: [values[line.row.setup.disk]] * 3 for lines in SIZING for line in lines})
+    header, _, *rows = page.sizing(results).splitlines()
+    assert header == "| Clients | Flushes of 0.5 ms | 2 ms | 8 ms |"
+    assert rows == [f"| {lines[0].label} | 900/s | 400/s | 100/s |" for lines in SIZING]
+
+
+def test_one_workload_has_one_row() -> None:
+    def workload(row: Row) -> Row:
+        if row.system != "kafka" and row.setup.durability == "default":
+            return row._replace(setup=row.setup._replace(durability="fsync"))
+        return row
+
+    assert len(set(map(workload, ROWS))) == len(ROWS)
 
 
 def test_a_python_without_pgo_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch) -> None:
@@ -194,7 +208,7 @@ def test_a_rejected_run_is_repeated_before_the_next_row() -> None:
 
 
 def test_a_jvm_that_stays_cold_leaves_time_for_the_other_rows() -> None:
-    later = [Group((), 50), Group((), 500, optional=True)]
+    later = [Group((), 50)]
     assert [allowance(Group((), 10), later, remaining) for remaining in (100, 20)] == [30, 10]
     turns = Turns([KAFKA, OWN], 3, repeat_until=30)
     for now in range(36):
@@ -214,12 +228,15 @@ async def test_a_session_survives_a_failing_row_and_resumes(tmp_path: Path, monk
             yield make_run().sample
         raise RuntimeError("no broker")
 
+    def read() -> Results:
+        return msgspec.json.decode(path.read_bytes(), type=Results)
+
     async def measure(results: Results, commit: str = "abc") -> Results:
         order.clear()
         monkeypatch.setattr(session, "measured_commit", lambda: commit)
         stages = [[Group((KAFKA, OWN), 1)], [Group((other,), 1)]]
         await session.Session(results, path, Options(tmp_path), 3600).measure(stages)
-        return page.load(path)
+        return read()
 
     monkeypatch.setattr(Workloads, "samples", samples)
     monkeypatch.setattr(OtherLoad, "cores", lambda self: 0)
@@ -229,7 +246,7 @@ async def test_a_session_survives_a_failing_row_and_resumes(tmp_path: Path, monk
     saved = await measure(make_results())
     assert saved.refusals([KAFKA, OWN, other]) == [f"{KAFKA} has 0 of 3 runs; failed: 4"]
     failing.clear()
-    assert await measure(page.load(path), "def") == saved
+    assert await measure(read(), "def") == saved
     resumed = await measure(saved)
     assert order == [KAFKA, *[KAFKA, OWN] * 3]
     assert [rejection(KAFKA, run) for run in resumed.runs[str(KAFKA)][4:]] == [WARM_UP, "", "", ""]
@@ -258,21 +275,19 @@ def test_steal_time_is_a_share_of_all_cpu_time() -> None:
 @pytest.mark.parametrize(("metric", "text"), [("rate", "2.0× slower"), ("p50", "2.0× faster"), ("memory", "2.0× less")])
 def test_the_direction_depends_on_the_metric(metric: str, text: str) -> None:
     comparison = compare(make_results([9, 10, 11], [19, 20, 21]), LINE._replace(metric=metric))
-    assert comparison and (comparison.text, comparison.overlaps) == (text, False)
+    assert (comparison.text, comparison.overlaps) == (text, False)
 
 
-def test_a_table_shows_both_figures_their_spread_and_what_is_missing() -> None:
-    results = make_results([900, 1234, 2100], [2000, 2468, 3000])
-    first, second = page.table(SECTIONS[0], results).splitlines()[2:4]
+def test_a_table_shows_both_figures_and_their_spread() -> None:
+    results = make_whole_run({OWN: [900, 1234, 2100], KAFKA: [2000, 2468, 3000]})
+    first = page.table(SECTIONS[0], results).splitlines()[2]
     assert re.sub(r"(<[a-z/]+>| )+", " ", first).endswith(
         "| 1,230/s 900–2,100 | 2,470/s 2,000–3,000 | 2.0× slower ranges overlap |"
     )
-    assert "| too few valid runs | 2,470/s" in second
-    assert "only FlyQ flushes) | not measured | not measured |" in page.headlines(results)
     assert "| 1,230/s | 2,470/s | 2.0× slower" in page.headlines(results)
 
 
 def test_the_chart_draws_a_loss_as_large_as_the_same_gain() -> None:
-    [loss] = re.findall(r'width="(\S+)" height="14" class="worse"', draw(make_results([1] * 3, [3] * 3)))
-    [gain] = re.findall(r'width="(\S+)" height="14" class="better"', draw(make_results([3] * 3, [1] * 3)))
+    [loss] = re.findall(r'width="(\S+)" height="14" class="worse"', draw(make_whole_run({OWN: [1] * 3})))
+    [gain] = re.findall(r'width="(\S+)" height="14" class="better"', draw(make_whole_run({OWN: [49] * 3})))
     assert math.isclose(float(loss), float(gain)) and float(loss) > 0
