@@ -168,7 +168,9 @@ class UploadPlanner:
         awaited = max(tiers.remote.end + 1, self._awaited_offset if is_measured else 0)
         if size < min_bytes or tiers.last_stable_offset < awaited:
             return None
-        together = _expiring_together(unsent, tiers.config)
+        # Only whole objects are evicted (U6), so one that continued would take records that the local limits keep.
+        ends_with_segment = unsent[0].size >= max_bytes // 2
+        together = unsent[:1] if ends_with_segment else _expiring_together(unsent, tiers.config)
         if len(together) < len(unsent) and (end := together[-1].next_offset) <= tiers.last_stable_offset:
             return Upload(tiers.remote, end, 1, max_bytes, together)
         return Upload(tiers.remote, tiers.last_stable_offset, min_bytes, max_bytes, unsent)

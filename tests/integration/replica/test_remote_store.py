@@ -293,7 +293,7 @@ async def test_an_object_that_is_lost_after_its_upload_is_repaired_before_its_ev
             for _ in range(6):
                 await producer.send_and_wait("orders", os.urandom(2100))
         [partition] = partitions_of(rig.broker, "orders")
-        await until(lambda: partition.remote_log and partition.remote_log.end == 6, "the uploads")
+        await until(lambda: partition.remote_log and partition.remote_log.end == 5, "the uploads of sealed segments")
         await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
         rig.spoil("missing")
         await rig.admin.alter_configs("orders", {"local.retention.bytes": 0})

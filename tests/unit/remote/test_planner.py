@@ -91,6 +91,12 @@ def test_an_object_ends_with_its_segment_unless_the_next_expires_with_it(step_ms
     assert upload.min_bytes == (1 if end == 3 else 16 * MIB)
 
 
+@pytest.mark.parametrize(("first_end", "end"), [(23, 23), (8, 8), (7, 40)])
+def test_an_object_ends_with_a_large_segment_so_that_its_eviction_spares_the_next(first_end, end):
+    uploaded = [16] if first_end > 16 else []
+    assert UploadPlanner().next_upload(tiers(uploaded, [0, first_end, 40], retention_ms=-1)).stable == end
+
+
 def test_a_backfill_waits_no_longer_than_a_segment_would():
     uploaded = {"timestamp": 1, "uploaded_ms": NOW - 2000, "retention_ms": HOUR}
     assert [planner.retention_start(tiers([16], [0, 20], segment_ms=ms, **uploaded)) for ms in (1000, 3000)] == [16, 0]
@@ -134,7 +140,7 @@ def test_a_low_disk_does_not_wait_without_a_recent_upload(uploaded):
 @pytest.mark.parametrize("local_ms", [-1, 1])
 def test_an_object_is_no_larger_than_a_segment(local_ms):
     small = tiers([], [0, 2, 3], timestamp=1, retention_ms=-1, local_retention_ms=local_ms, segment_bytes=2 * MIB)
-    upload = UploadPlanner().next_upload(small)
+    upload = UploadPlanner().next_upload(small._replace(last_stable_offset=1))
     assert (upload.min_bytes, upload.max_bytes) == (2 * MIB, 2 * MIB)
 
 
