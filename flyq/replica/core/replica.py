@@ -12,7 +12,7 @@ Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -44,6 +44,8 @@ from flyq.storage.log.replica_log import ReplicaLog
 
 RETRY_SECONDS = 1.0
 """The retry interval for a step that found the disk full, and for a request to drop a damaged replica."""
+_BY_STRICTNESS: Final = ("", "os", "interval", "group")
+"""The flush policies, after the empty string for an unknown one."""
 
 
 class Replica:
@@ -62,7 +64,7 @@ class Replica:
         self._shared = shared
         self._own_config = log.config
         self._config = log.config
-        """The configuration that the log must have: this broker's, but on a follower with the leader's flush policy."""
+        """The configuration that the log must have: this broker's, but with the leader's flush policy if stricter."""
         self._leader_policy = ""
         """The flush policy in the latest push, or empty if it is unknown."""
         self._older_leader: OlderLeader | None = None
@@ -140,7 +142,8 @@ class Replica:
     def _use_leader_policy(self, policy: str) -> None:
         self._leader_policy = policy
         own = self._own_config
-        self._config = own if policy in ("", own.flush_policy) else replace(own, flush_policy=policy)
+        is_stricter = _BY_STRICTNESS.index(policy) > _BY_STRICTNESS.index(own.flush_policy)
+        self._config = replace(own, flush_policy=policy) if is_stricter else own
 
     def _follow_flush_policy(self, sender: int, push: PartitionPush, now: Now) -> None:
         """Flush as the current leader's push requires (F11)."""

@@ -18,7 +18,7 @@ def is_marked_unflushed(bench):
 
 
 @pytest.mark.parametrize(("leaders", "own"), list(itertools.product(POLICIES, POLICIES)))
-def test_a_follower_flushes_by_its_leaders_policy(leaders, own):
+def test_a_follower_flushes_by_the_stricter_of_its_own_and_its_leaders_policy(leaders, own):
     leader, follower = Bench(1, leaders), Bench(2, own)
     epoch = leader.state.leader_epoch
     for request in ("a", "b"):
@@ -33,8 +33,10 @@ def test_a_follower_flushes_by_its_leaders_policy(leaders, own):
                 leader.replica.acknowledged(peer, 1, ack, leader.now)
             leader.settle()
     assert leader.outcomes() == {"a": (0, 1), "b": (1, 2)}
-    assert (follower.log.flushed_offset == 2) == (leaders == "group")
-    assert is_marked_unflushed(follower) == (leaders != "group")
+    stricter = min(leaders, own, key=POLICIES.index)
+    assert follower.replica.store.policy == stricter
+    assert (follower.log.flushed_offset == 2) == (stricter == "group")
+    assert is_marked_unflushed(follower) == (stricter != "group")
 
     follower.apply_state(leader=2, leader_epoch=epoch + 1)
     follower.run()
@@ -43,12 +45,12 @@ def test_a_follower_flushes_by_its_leaders_policy(leaders, own):
 
 
 def test_only_the_current_leader_sets_the_policy():
-    bench = Bench(2, "group")
+    bench = Bench(2, "os")
     epoch = bench.state.leader_epoch
-    bench.push(epoch=epoch + 1, flush_policy="os")
-    bench.push(epoch=epoch, sender=3, flush_policy="os")
+    bench.push(epoch=epoch + 1, flush_policy="group")
+    bench.push(epoch=epoch, sender=3, flush_policy="group")
     bench.run()
-    assert bench.replica.store.policy == "group"
+    assert bench.replica.store.policy == "os"
 
 
 @pytest.mark.parametrize(("high_watermark", "flushed"), [(0, 1), (1, 0)])
