@@ -53,13 +53,14 @@ def table(section: Section, results: Results) -> str:
 
 
 def terminal_table(results: Results, lines: Sequence[Line]) -> str:
+    titles = {line: section.title for section in SECTIONS for line in section.lines}
     rows = []
     for line in lines:
         own = _figure(results, line.row, line.metric, False)
         other = _figure(results, line.reference, line.metric, False) if line.reference else ""
         comparison = compare(results, line).text if line.reference else ""
-        rows.append([line.headline or line.label, own, other, comparison, str(line.row)])
-    return text_table(("workload", "FlyQ", "reference", "FlyQ compared", "row"), rows, {1, 2})
+        rows.append([titles.get(line, "Sizing"), line.headline or line.label, own, other, comparison, str(line.row)])
+    return text_table(("table", "workload", "FlyQ", "reference", "FlyQ compared", "row"), rows, {2, 3})
 
 
 def sizing(results: Results) -> str:

@@ -153,6 +153,12 @@ def test_each_row_of_the_readme_can_be_repeated_by_its_label(capsys: pytest.Capt
             assert re.search(rf"{re.escape(line.headline)} +3\D+ +7\D+ +2\.3×", capsys.readouterr().out)
 
 
+def test_selected_rows_with_one_label_are_told_apart_by_their_table(capsys: pytest.CaptureFixture[str]) -> None:
+    command.show(make_whole_run({}), command.rows_of(command.select_stages(["50 groups"])))
+    tables = [re.split("  +", line)[0] for line in capsys.readouterr().out.splitlines()[2:]]
+    assert tables == ["Many small clients", "A plain install", "Sizing"]
+
+
 def test_a_selected_row_that_lacks_runs_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     assert command.show(make_results([1, 2, 3], [1]), LINE.rows) == 1
     assert f"{KAFKA} has 1 of 3 runs" in capsys.readouterr().err
