@@ -101,13 +101,19 @@ class Site:
             assert health["reasons"] == []
             return lacking(health.get("notices", ()), "reason")
 
-        async def is_complete():
-            return not await lacking_in_overview()
+        async def lacking_in_doctor():
+            code, findings = await self.doctor()
+            assert code == 0, findings
+            return lacking([row for row in json.loads(findings)["findings"] if row["severity"] == "info"], "seen")
 
-        await until(is_complete, details=lacking_in_overview, **WAIT)
-        code, findings = await self.doctor()
-        information = [row for row in json.loads(findings)["findings"] if row["severity"] == "info"]
-        assert (code, lacking(information, "seen")) == (0, []), findings
+        async def wait_for_all(find_lacking):
+            async def is_complete():
+                return not await find_lacking()
+
+            await until(is_complete, details=find_lacking, **WAIT)
+
+        await wait_for_all(lacking_in_overview)
+        await wait_for_all(lacking_in_doctor)  # failing jobs are not reported at the moment of their next attempt
 
     async def doctor(self):
         self._capfd.readouterr()
