@@ -1,6 +1,7 @@
 """A lifespan is entered before the handlers and left after them, and its failures name the option."""
 
 import asyncio
+import inspect
 import os
 from contextlib import asynccontextmanager, closing, contextmanager, nullcontext
 
@@ -64,7 +65,7 @@ def test_handlers_get_the_state(load, loop, kind):
 
 
 def test_a_coroutine_function_stays_one(load):
-    assert asyncio.iscoroutinefunction(load(nullcontext).bind(asyncio.sleep, is_async=True))
+    assert inspect.iscoroutinefunction(load(nullcontext).bind(asyncio.sleep, is_async=True))
 
 
 def test_a_context_manager_needs_no_function(load, loop):

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 
 from flyq.broker.services.kafka_level import KafkaLevel
-from flyq.broker.services.writes.acknowledgements import Acknowledgements
 from flyq.broker.services.writes.produce import ProduceHandler
 from flyq.metadata.image.image import PartitionState, TopicState
 from flyq.model.acks import ACKS_ALL, ACKS_LEADER, ACKS_NONE
@@ -96,8 +95,10 @@ async def test_one_replicated_partition_is_enough_to_time_replication(world, mak
     assert write.marks == ["append", "replicate"]
 
 
-async def test_one_queued_append_keeps_a_request_from_being_timed(world):
-    marks = []
-    writes = [SimpleNamespace(queued=queued, waiting_request=None) for queued in (None, "append")]
-    Acknowledgements(world.logs).start_timing(SimpleNamespace(writes=writes), SimpleNamespace(mark=marks.append))
-    assert marks == []
+async def test_one_queued_append_keeps_a_request_from_being_timed(world, make_partition):
+    def validating_the_second(topic_id, number):
+        return make_partition(topic_id, number, **({"validators": "key-required"} if number else {}))
+
+    write = SampledWrite(world, validating_the_second, REPLICATED, responds_later=False)
+    await write.reply
+    assert write.marks == []
