@@ -36,6 +36,7 @@ RELEASES = {
     "0.8.0": "13c36c28350c732c70bb9f89335c874b921cdea8",
     "0.9.0": "8d80ce182f221215ae84a445e5b61c9157ce7060",
     "0.10.0": "61d818664d2c2bed5cbc9f48bf3fe24ca4afe2c8",
+    "0.11.0": "330e6c1db26560c006909853ea5350d11c68ffad",
 }
 KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
