@@ -7,17 +7,17 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from flyq.broker.services.context import ClusterContext
-from flyq.model.errors import AuthenticationFailed, BrokerBusy
+from flyq.model.errors import AuthenticationFailed, UnsupportedVersion
 from flyq.model.limits import MAX_METADATA, MAX_PAYLOAD
 from flyq.model.messages.authenticate import (
     OAUTHBEARER,
     SCRAM,
     SCRAM_PLUS,
-    WITHDRAWN_KEY,
     AuthenticateRequest,
     AuthenticateResponse,
 )
 from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse
+from flyq.model.releases import OLDEST_RELEASE, is_too_old
 from flyq.model.security import ANONYMOUS
 from flyq.protocol.apis import api_ranges
 from flyq.protocol.request import Peer, Reply, Request
@@ -45,6 +45,10 @@ def api_versions(
     )
 
     def handle(request: Request[ApiVersionsRequest]) -> Reply[ApiVersionsResponse]:
+        if is_too_old(version := request.message.client_version):
+            raise UnsupportedVersion(
+                f"this client is FlyQ {version}; the broker needs {OLDEST_RELEASE} or later; upgrade the client"
+            )
         request.peer.client_id = request.message.client_id
         request.peer.library, request.peer.library_version = "flyq", request.message.client_version
         # With `forward`, the client asks this broker to forward its requests to the partitions' leaders.
@@ -70,13 +74,7 @@ async def authenticate(logins: Logins, request: Request[AuthenticateRequest]) ->
     exchange: mechanisms.Exchange = peer.login or _begin_login(logins, peer, message)
     peer.login = None
     context = mechanisms.Context(message.mechanism, message.max_delay_ms / 1000, message.fingerprint)
-    try:
-        step = await exchange.step(message.data, context)
-    except AuthenticationFailed as error:
-        # A worker of 0.7 ends at its first refusal, but waits for a busy broker until it has renewed its token.
-        if WITHDRAWN_KEY in error.details and peer.library_version.startswith("0.7."):
-            raise BrokerBusy(f"{error.message}; retry with a new token") from None
-        raise
+    step = await exchange.step(message.data, context)
     if step.session is None:
         peer.login = exchange
         return Reply(AuthenticateResponse(step.challenge))

@@ -1,0 +1,17 @@
+"""The oldest release whose brokers and clients work with this one, and what to tell the operator of older ones."""
+
+import re
+
+OLDEST_RELEASE = "0.11.0"
+
+UPGRADE_PROCEDURE = (
+    f"upgrade every broker to FlyQ {OLDEST_RELEASE} first, or stop them all and start them all with the new release; "
+    "see docs/operations/upgrades.md"
+)
+
+_EARLIER_RELEASES = re.compile(r"0\.([1-9]|10)\.0")
+
+
+def is_too_old(version: str) -> bool:
+    """Whether `version` names a release before `OLDEST_RELEASE`. Other programs may send any text, or none."""
+    return _EARLIER_RELEASES.fullmatch(version) is not None
