@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, settings
 
 from flyq.host import ports
 from flyq.testing import pytest_plugin
-from tests.support.plugins import collection, compiled, costs, lowest_level, once, skips, tiers, time_limit, unclosed
+from tests.support.plugins import collection, compiled, costs, once, skips, tiers, time_limit, unclosed
 from tests.support.plugins.failures import FailurePrinter
 from tests.support.plugins.port_rotation import PortRotation
 from tests.support.seed import SEED
@@ -67,7 +67,6 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(collection)
     config.pluginmanager.register(compiled)
     config.pluginmanager.register(costs)
-    config.pluginmanager.register(lowest_level)
     config.pluginmanager.register(once)
     config.pluginmanager.register(skips)
     config.pluginmanager.register(time_limit)

@@ -211,7 +211,6 @@ class Broker:
             rack=config.broker.rack or None,
             follower_reads=config.broker.follower_reads,
             auto_demote=config.broker.auto_demote,
-            initial_feature_level=config.broker.initial_feature_level,
             connection_byte_budget=config.limits.connection_byte_budget,
             connection_limit=counts,
             hello_timeout_ms=config.limits.hello_timeout_ms,

@@ -13,10 +13,9 @@ from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, StorageFull
 from flyq.model.messages.backup import Lineage
-from flyq.raft.store.offline import is_full_member, mark_copied, read_log
+from flyq.raft.store.offline import is_full_member, mark_copied
 from flyq.storage.datadir.directory import DIRECTORY_META, read_directory_meta, translate_os_errors
 from flyq.storage.datadir.disk_reserve import DiskReserve
-from flyq.storage.datadir.incarnation import INCARNATION_FILE
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
 
@@ -27,11 +26,10 @@ class LockedDirectory(NamedTuple):
     cluster_id: str
     logs: LogManager
     lineage: Lineage | None
-    created_since_0_9: bool
 
 
 def lock_data_directory(
-    fs: FileSystem, clock: Clock, settings: BrokerSettings, disk_reserve: DiskReserve, *, standalone: bool
+    fs: FileSystem, clock: Clock, settings: BrokerSettings, disk_reserve: DiskReserve
 ) -> tuple[str, LogManager]:
     """Lock the data directory, and return the cluster id and the log manager. Blocks.
 
@@ -39,18 +37,18 @@ def lock_data_directory(
     old data to free space (S7).
     """
     try:
-        opened = _lock(fs, clock, settings, standalone)
+        opened = _lock(fs, clock, settings)
     except StorageFull:
         if not disk_reserve.make_room():
             raise
-        opened = _lock(fs, clock, settings, standalone)
+        opened = _lock(fs, clock, settings)
     with contextlib.suppress(OSError):  # the periodic disk check reports the error
         disk_reserve.remove_test_files()
         disk_reserve.refresh()
     return opened
 
 
-def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings, standalone: bool) -> tuple[str, LogManager]:
+def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> tuple[str, LogManager]:
     cluster_id = settings.cluster_id
     if not cluster_id:
         meta = read_directory_meta(fs, settings.data_dir)
@@ -59,24 +57,8 @@ def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings, standalone: bo
     cache = FileCache(budget.reading, appending=budget.appending)
     logs = LogManager(fs, settings.data_dir, cluster_id, clock, cache, broker_id=settings.broker_id)
     record_first_start(fs, settings.data_dir, cluster_id, settings.broker_id)
-    is_founding = founds_cluster(fs, settings.data_dir, standalone=standalone)
-    logs.lock(founds_cluster=is_founding, initial_level=settings.initial_feature_level)
+    logs.lock()
     return cluster_id, logs
-
-
-def founds_cluster(fs: FileSystem, data_dir: str, *, standalone: bool) -> bool:
-    """Return whether this is the first start of a new cluster's founder, or of a new standalone broker (M23). Blocks.
-
-    Only a founder is given Raft state with an empty log. A broker that is added or has lost its disk has no such state.
-    """
-    raft_dir = f"{data_dir}/raft"
-    with translate_os_errors(f"opening data directory {data_dir}", data_dir):
-        if fs.exists(f"{data_dir}/{INCARNATION_FILE}") or not (standalone or is_full_member(fs, raft_dir)):
-            return False
-        try:
-            return read_log(fs, raft_dir) == (None, [])
-        except CorruptState:  # Raft reports it when it starts
-            return False
 
 
 def record_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:

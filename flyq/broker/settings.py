@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.limits import (
     CONNECTION_BYTE_BUDGET,
     HELLO_TIMEOUT_MS,
@@ -79,7 +78,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     session_ms: int = 3_600_000
     validation: ValidationSettings = DEFAULT_VALIDATION_SETTINGS
     follower_reads: bool = False
-    auto_demote: bool | None = None
+    auto_demote: bool = True
     metrics_by_topic: bool = False
     """Report metrics per topic instead of per partition."""
     key_file: str = ""
@@ -98,6 +97,5 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     hello_timeout_ms: int = HELLO_TIMEOUT_MS
     connection_limit: ConnectionLimit | None = None
     """The limit that the client ports share, for monitoring."""
-    initial_feature_level: int = HIGHEST_LEVEL
     compared_settings: Mapping[str, str] = {}
     """The configuration that should be equal on all brokers, as text and without `topic_defaults`, for monitoring."""

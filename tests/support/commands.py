@@ -32,14 +32,12 @@ Flyq = Callable[..., Result]
 Spawn = Callable[..., "subprocess.Popen[bytes]"]
 
 
-MARKED_SETTINGS: dict[str, str] = {}
-"""The variables that the markers of the running test ask for."""
 _TERMINAL_SETTINGS = ("FORCE_COLOR", "COLUMNS", "LINES")
 
 
 def environment(**extra: str) -> dict[str, str]:
     """Return the environment without FLYQ_* variables (except FLYQ_NO_EXTENSIONS), with `extra` added."""
-    extra = {"FLYQ_NO_EXTENSIONS": os.environ.get("FLYQ_NO_EXTENSIONS", ""), **MARKED_SETTINGS, **extra}
+    extra = {"FLYQ_NO_EXTENSIONS": os.environ.get("FLYQ_NO_EXTENSIONS", ""), **extra}
     clean = {
         name: value
         for name, value in os.environ.items()

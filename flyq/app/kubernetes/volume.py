@@ -23,7 +23,6 @@ from flyq.host.os_filesystem import write_private
 from flyq.model.errors import CorruptState
 from flyq.raft.store import offline
 from flyq.raft.store.member_store import MemberStore
-from flyq.storage.datadir.created_since_0_9 import mark_created_since_0_9
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE
 from flyq.storage.datadir.voters import VoterSet, write_voters
@@ -71,7 +70,6 @@ def write_volume(fs: FileSystem, pod: Pod, volume: Volume) -> None:
         fs.unlink(f"{staging_dir}/{_VOLUME_FILE}")
         if pod.is_founder and not (volume.replacement or volume.cluster.current_voters):
             MemberStore(fs, f"{staging_dir}/raft", volume.cluster.cluster_id, volume.broker_id).initialise()
-            mark_created_since_0_9(fs, staging_dir)
         write_voters(fs, staging_dir, VoterSet(pod.release.founder_ids))
         write_private(f"{staging_dir}/{_VOLUME_FILE}", msgspec.json.encode(volume))
         fs.sync_dir(staging_dir)

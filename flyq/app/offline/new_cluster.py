@@ -30,7 +30,6 @@ from flyq.model.errors import FlyqError, StorageFailed, UsageError
 from flyq.raft.store.member_store import MemberStore
 from flyq.security.authn.verifier import new_credentials, write_verifier
 from flyq.security.tls.certificates import KeyPair, create_authority
-from flyq.storage.datadir.created_since_0_9 import mark_created_since_0_9
 from flyq.storage.datadir.voters import VoterSet, write_voters
 
 FIRST_USER = "admin"
@@ -246,7 +245,6 @@ def _write_broker(
     if plan.peer_tls or plan.security:
         write_files(fs, directory, tls_files(load_config(None, {}, values)[0], authority, now, plan.names))
     MemberStore(fs, f"{directory}/data/raft", plan.cluster_id, broker_id).initialise()
-    mark_created_since_0_9(fs, f"{directory}/data")
     write_voters(fs, f"{directory}/data", VoterSet(tuple(sorted(other.member.broker_id for other in plan.brokers))))
     write_durably(fs, f"{directory}/flyq.toml", encode_settings(values))
 

@@ -37,7 +37,7 @@ from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_
 from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError, NotAvailable
-from flyq.model.feature_levels import VOTERS_LEVEL
+from flyq.model.feature_levels import BASE_LEVEL, VOTERS_LEVEL
 from flyq.net.peer.transport import Refusal, Transport
 from flyq.raft.interfaces import Applied
 from flyq.raft.journal_format import RESTORE_ADVICE
@@ -274,8 +274,9 @@ class ClusterControlPlane(ControlPlane):
         await registrar.join({**endpoints, **self._parts.endpoints}, rack, report)
         self._joined = True
         self._watch.registered(context.logs.incarnation_tracker)
+        await registrar.raise_level()
         self._disk_monitor.start(context.disk_full, context.logs.incarnation_tracker.incarnation)
-        await self._slow_brokers.start()
+        self._slow_brokers.start()
         await asyncio.to_thread(self._voter_check.store)
         await self._growth.start()
         # A heartbeat response grants the lease. Wait for one, so that the broker has the lease before requests arrive.
@@ -410,7 +411,9 @@ class ClusterControlPlane(ControlPlane):
             reason = self._registrar.reason if self._registrar is not None else "its logs are being recovered"
             return [*reasons, f"the broker is not registered in the cluster: {reason}"]
         image = self.machine.image
-        if self._broker_id in image.fenced:
+        if image.feature_level < BASE_LEVEL and self._registrar is not None:
+            reasons.append(f"the cluster's feature level cannot be raised yet: {self._registrar.reason}")
+        elif self._broker_id in image.fenced:
             reasons.append("this broker is fenced: its heartbeats did not reach the controller")
         elif self._lease is not None and not self._lease.held(self._context.clock.monotonic()):
             reasons.append("the controller is not responding to this broker's heartbeats")

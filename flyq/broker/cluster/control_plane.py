@@ -62,7 +62,7 @@ class ControlPlaneContext(NamedTuple):
     """Marks the disk as full, without releasing the reserved space."""
     client_bytes: Callable[[], tuple[float, float]]
     """Returns the running totals of the bytes that clients have produced and fetched."""
-    auto_demote: bool | None
+    auto_demote: bool
 
 
 class ConnectionCounts(NamedTuple):
@@ -119,7 +119,7 @@ class ControlPlane(ABC):
 
     @abstractmethod
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
-        """Register this run (incarnation) of the broker with the cluster (B1).
+        """Register this run (incarnation) of the broker with the cluster (B1), and raise the feature level (M9).
 
         Returns the lease that the broker needs to act as a leader, or None if there are no other brokers.
         """
@@ -252,4 +252,5 @@ class StandaloneControlPlane(ControlPlane):
         )
         await registrar.join(endpoints, rack, report)
         self._watch.registered(context.logs.incarnation_tracker)
+        await registrar.raise_level()
         return None

@@ -14,7 +14,7 @@ from hashlib import blake2b
 
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedProducer, InvalidRequest
-from flyq.model.feature_levels import KAFKA_LEVEL, PRODUCER_OWNERS_LEVEL
+from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.model.listeners import KAFKA
 from flyq.model.topic_config import RESTORED_FROM
@@ -43,17 +43,15 @@ def producer_id_for(number: int, principal: str, image: MetadataImage) -> int:
     return int.from_bytes(tag, "big") << PRODUCER_NUMBER_BITS | number
 
 
-def broker_tag(broker_id: int, image: MetadataImage, *, created_since_0_9: bool) -> int:
-    """Return the high bits of a broker's ids that have no owner, or 0. They change with each registration.
+def broker_tag(broker_id: int, image: MetadataImage) -> int:
+    """Return the high bits of a broker's ids that have no owner. They change with each registration.
 
     The cluster id alone would not do, because a rebuilt cluster can have that of its source.
     """
     if any(RESTORED_FROM in topic.configs for topic in image.topics_by_id.values()):
         bits = 8 * _TAG_BYTES
-    elif created_since_0_9 or (serves_kafka(image) and image.supports(KAFKA_LEVEL)):
-        bits = _EXACT_JSON_BITS - PRODUCER_NUMBER_BITS
     else:
-        return 0  # The cluster may yet roll back to FlyQ 0.2, which cannot bump an id that has a tag.
+        bits = _EXACT_JSON_BITS - PRODUCER_NUMBER_BITS
     broker = image.brokers.get(broker_id)
     text = image.cluster_id.encode() + (broker.nonce if broker else b"")
     tag = int.from_bytes(blake2b(text, digest_size=_TAG_BYTES).digest(), "big") % (1 << bits)

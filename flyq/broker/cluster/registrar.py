@@ -1,7 +1,7 @@
-"""Register this broker: propose its Register command until the local metadata shows that it was applied (B1).
+"""Register this broker (B1), and then raise the cluster's feature level (M9).
 
-The command carries the incarnation, a number that distinguishes this run of the broker from earlier ones.
-`Registration` decides what to do next, and this module does the I/O.
+The Register command carries the incarnation, a number that distinguishes this run of the broker from earlier ones.
+`Registration` and `next_level` decide what to do next, and this module does the I/O.
 """
 
 from __future__ import annotations
@@ -12,11 +12,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from flyq.host.clock import Clock
-from flyq.metadata.commands.commands import BrokerEndpoint, encode_command
+from flyq.metadata.commands.commands import BrokerEndpoint, Command, SetFeatureLevel, encode_command
+from flyq.metadata.controller.levels import next_level
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, MetadataConflict, OutcomeUnknown, StorageFull
-from flyq.model.feature_levels import HIGHEST_LEVEL
+from flyq.model.feature_levels import BASE_LEVEL, HIGHEST_LEVEL
+from flyq.model.releases import UPGRADE_PROCEDURE
 from flyq.raft.interfaces import Applied
 from flyq.replica.liveness.registration import Registration, Stage
 from flyq.storage.datadir.incarnation import IncarnationTracker
@@ -29,7 +31,7 @@ WAIT_SECONDS = 0.2
 
 
 class BrokerRegistrar:
-    """Registers the broker once, at startup. Until then, `reason` says why it is not registered.
+    """Runs once, at startup. `reason` says what `join` or `raise_level` is waiting for.
 
     `propose` replicates a command, `make_room` releases the disk reserve (S7), and `on_incarnation_increased` is
     called when the incarnation had to be increased. With `retry_errors`, transient errors are retried, not raised.
@@ -91,11 +93,31 @@ class BrokerRegistrar:
                 )
                 self._on_incarnation_increased(incarnation_tracker)
             elif stage is Stage.PROPOSE:
-                await self._try_register(registration)
+                rejection = await self._try_propose(registration.command())
+                if rejection is not None and not isinstance(rejection, MetadataConflict):
+                    raise rejection
             else:
                 await asyncio.sleep(WAIT_SECONDS)
         self.reason = "saving the registration to disk"
         await self._write(self._logs.mark_registered)
+
+    async def raise_level(self) -> None:
+        """Activate the highest level that all brokers support, and wait until the cluster has at least `BASE_LEVEL`.
+
+        Call this after `join`. Without `retry_errors`, it raises disk errors and transient consensus errors.
+        """
+        self.reason = "waiting for the controller's confirmation"
+        while True:
+            if (level := next_level(self._image())) is not None:
+                _log.info("activating feature level %d", level)
+                # A rejection means that an older broker has just registered, which the next image shows.
+                await self._try_propose(SetFeatureLevel(level))
+            image = self._image()
+            if image.feature_level >= BASE_LEVEL and next_level(image) is None:
+                return
+            if outdated := image.brokers_below(BASE_LEVEL):
+                self._log_wait_reason(_describe_outdated(outdated))
+            await asyncio.sleep(WAIT_SECONDS)
 
     async def _write(self, write: Callable[[], None]) -> None:
         """Run `write`, which stores incarnation state, in a thread. On a full disk, release the reserve and retry.
@@ -109,29 +131,34 @@ class BrokerRegistrar:
                 if not await asyncio.to_thread(self._make_room):
                     if not self._retry_errors:
                         raise
-                    self._log_wait_reason(error)
+                    self._log_wait_reason(error.message)
                     await asyncio.sleep(WAIT_SECONDS)
             else:
                 return
 
-    async def _try_register(self, registration: Registration) -> None:
+    async def _try_propose(self, command: Command) -> FlyqError | None:
+        """Propose a command once. Return the state machine's rejection, if there is one."""
         try:
-            outcome = (await self._propose(encode_command(registration.command()))).result
+            outcome = (await self._propose(encode_command(command))).result
         except StorageFull as error:
             if not await asyncio.to_thread(self._make_room) and not self._retry_errors:
                 raise
-            self._log_wait_reason(error)
-            return
+            self._log_wait_reason(error.message)
+            return None
         except FlyqError as error:
             if not (error.retriable or isinstance(error, OutcomeUnknown)) or not self._retry_errors:
                 raise
-            self._log_wait_reason(error)
-            return
-        rejection = outcome.reply.error() if isinstance(outcome, Outcome) else None
-        if rejection is not None and not isinstance(rejection, MetadataConflict):
-            raise rejection
+            self._log_wait_reason(error.message)
+            return None
+        return outcome.reply.error() if isinstance(outcome, Outcome) else None
 
-    def _log_wait_reason(self, error: FlyqError) -> None:
-        if error.message != self.reason:
-            self.reason = error.message
-            _log.warning("waiting to register: %s", error.message)
+    def _log_wait_reason(self, reason: str) -> None:
+        if reason != self.reason:
+            self.reason = reason
+            _log.warning("waiting to start: %s", reason)
+
+
+def _describe_outdated(brokers: list[int]) -> str:
+    ids = ", ".join(map(str, brokers))
+    subject = f"broker {ids}" if len(brokers) == 1 else f"brokers {ids}"
+    return f"{subject} last ran a release without feature level {BASE_LEVEL}; {UPGRADE_PROCEDURE}"

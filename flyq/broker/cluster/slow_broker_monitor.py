@@ -22,7 +22,6 @@ from flyq.host.concurrency.tasks import start_loop
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, InvalidRequest
-from flyq.model.feature_levels import DEMOTION_LEVEL
 from flyq.model.slow_broker import CANCELLED
 from flyq.raft.node import ClusterNode
 from flyq.replica.core.state import ReplicationState
@@ -41,7 +40,6 @@ from flyq.replica.demotion.suspensions import Suspensions
 from flyq.replica.driver import ReplicationDriver
 from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.peers.calls import Method
-from flyq.storage.datadir.created_since_0_9 import is_created_since_0_9, mark_created_since_0_9
 
 _log = logging.getLogger("flyq.broker")
 
@@ -68,12 +66,9 @@ class SlowBrokerMonitor:
         self._demoter = Demoter(context.broker_id, self._suspensions)
         self._measured = DelayReport()
         self._is_stopping = False
-        self._created_since_0_9 = False
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def start(self) -> None:
-        if await asyncio.to_thread(is_created_since_0_9, self._context.fs, self._context.data_dir):
-            self._created_since_0_9 = True
+    def start(self) -> None:
         self._tasks.add(start_loop("flyq-slow-broker-monitor", self._run))
 
     async def stop(self) -> None:
@@ -88,7 +83,9 @@ class SlowBrokerMonitor:
 
     def suspension(self, broker: int) -> Suspension | None:
         """See `ControlPlane.suspension`."""
-        return self._suspensions.active(self._context.clock.monotonic()).get(broker) if self._is_on else None
+        if not self._context.auto_demote:
+            return None
+        return self._suspensions.active(self._context.clock.monotonic()).get(broker)
 
     async def suspend(self, broker: int, seconds: float) -> None:
         """Suspend a broker's automatic demotion. Waits for the other brokers, in case this one is stopped next."""
@@ -120,10 +117,6 @@ class SlowBrokerMonitor:
         self.detector.record(peer, report, now)
         self._suspensions.merge(report.suspensions, now)
         self._stops.record(peer, report.stopping)
-        if report.created_since_0_9 and not self._created_since_0_9:  # this broker was added, or has a new disk
-            self._created_since_0_9 = True
-            with contextlib.suppress(OSError, FlyqError):  # the other brokers report it again after a restart
-                await asyncio.to_thread(mark_created_since_0_9, self._context.fs, self._context.data_dir)
         return b"", ()
 
     async def _run(self) -> None:
@@ -148,10 +141,6 @@ class SlowBrokerMonitor:
             if self._node.is_leader():
                 self._act(shared.image, now)
 
-    @property
-    def _is_on(self) -> bool:
-        return self._created_since_0_9 if self._context.auto_demote is None else self._context.auto_demote
-
     def _readmit(self, driver: ReplicationDriver, now: float) -> None:
         driver.readmit(self._stops.brokers(driver.shared.image), self._suspensions.cancelled(now))
 
@@ -165,13 +154,13 @@ class SlowBrokerMonitor:
         """Send the last measurements to the other brokers. Returns the calls to those that are not fenced."""
         report = msgspec.structs.replace(
             self._measured,
-            created_since_0_9=self._created_since_0_9,
+            auto_demote=True,
             suspensions=self._suspensions.report(now),
             stopping=shared.incarnation if self._is_stopping else None,
         )
         body, calls = msgspec.json.encode(report), []
         for peer, broker in shared.image.brokers.items():
-            if peer != shared.me and broker.level >= DEMOTION_LEVEL:
+            if peer != shared.me:
                 task = asyncio.create_task(self._send(peer, body), name="flyq-delay-report")
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
@@ -196,7 +185,8 @@ class SlowBrokerMonitor:
     def _act(self, image: MetadataImage, now: float) -> None:
         if (moved_to := self.detector.delay_moved_to(now)) is not None and self._demoter.back_off(image, now):
             _log.warning("automatic demotion is suspended, because it only moved the delay to broker %d", moved_to)
-        if (command := self._demoter.command(image, self.detector.slow if self._is_on else {}, now)) is not None:
+        slow = self.detector.slow if self._context.auto_demote else {}
+        if (command := self._demoter.command(image, slow, now)) is not None:
             self._propose(command)
         if (successor := self._demoter.successor(image, self._node.successors(), now)) is not None:
             _log.warning("broker %d takes over as the controller, because this broker is demoted", successor)

@@ -8,6 +8,7 @@ from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_com
 from flyq.metadata.controller.controller import handle
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.replay import replay_all
+from flyq.model.feature_levels import BASE_LEVEL, HIGHEST_LEVEL
 
 
 class DryRun(NamedTuple):
@@ -15,6 +16,15 @@ class DryRun(NamedTuple):
 
     result: dict[str, Any]
     changes: bool
+
+
+def next_level(image: MetadataImage) -> int | None:
+    """Return the level to activate: the highest that every registered broker supports, or None if that is active.
+
+    No level below `BASE_LEVEL` is activated, because it would end rollbacks without letting any broker serve.
+    """
+    supported = min([HIGHEST_LEVEL, *(broker.level for broker in image.brokers.values())])
+    return supported if supported >= BASE_LEVEL and supported > image.feature_level else None
 
 
 def level_command(image: MetadataImage, level: int) -> Command | None:

@@ -43,9 +43,6 @@ class Incarnation(msgspec.Struct, frozen=True):
     directory was replaced or restored from a backup (B1).
 
     `updates_digests` is missing after a run of 0.4.0 or earlier, which leaves `peer-digests` outdated (F8).
-
-    `offered_level` is the highest feature level at which this broker would start its new cluster, and 1 once that is
-    decided (M23). A run of 0.9.0 or earlier drops it, and thereby withdraws the offer.
     """
 
     incarnation: int = 0
@@ -53,7 +50,6 @@ class Incarnation(msgspec.Struct, frozen=True):
     nonce: bytes = b""
     tried: tuple[tuple[int, bytes], ...] = ()
     updates_digests: bool = False
-    offered_level: int = 1
 
 
 def _read_incarnation(fs: FileSystem, path: str) -> Incarnation:
@@ -102,14 +98,8 @@ class IncarnationTracker:
         data_dir: str,
         all_partitions: Collection[PartitionId],
         random_bytes: Callable[[int], bytes] = secrets.token_bytes,
-        *,
-        founds_cluster: bool = False,
-        initial_level: int = 1,
     ) -> None:
-        """Determine whether the previous incarnation may have lost data (B3), and start a new one.
-
-        With `founds_cluster`, the broker offers `initial_level`. Otherwise, that can only lower an earlier offer.
-        """
+        """Determine whether the previous incarnation may have lost data (B3), and start a new one."""
         self._fs = fs
         self._random_bytes = random_bytes
         self._data_dir = data_dir
@@ -132,8 +122,7 @@ class IncarnationTracker:
         self.lossy.add(self.unflushed.partitions if self.power_failed else ())
         if previous.incarnation and not previous.updates_digests:
             fs.unlink(f"{data_dir}/{PEER_DIGESTS_FILE}")
-        offered_level = initial_level if founds_cluster else min(initial_level, previous.offered_level)
-        self._current = msgspec.structs.replace(previous, offered_level=offered_level)
+        self._current = previous
         self.raise_incarnation(0)
         self._remove_clean_file()
 
@@ -152,19 +141,13 @@ class IncarnationTracker:
         """The incarnations that the broker lists when it registers with the controller (B1)."""
         return self._current.tried
 
-    @property
-    def offered_level(self) -> int:
-        """See `Incarnation`."""
-        return self._current.offered_level
-
     def raise_incarnation(self, above: int) -> int:
         """Store and return an incarnation number greater than `above` and all earlier ones, with a new nonce (B1)."""
         number = max(self._current.incarnation, above) + 1
         nonce = self._random_bytes(16)
         tried = (*self._current.tried, (number, nonce))[-MAX_TRIED_INCARNATIONS:]
         boot = "" if self.power_failed else self._boot
-        offered_level = 1 if above else self.offered_level  # the cluster knew this broker with another directory
-        self._replace(Incarnation(number, boot, nonce, tried, updates_digests=True, offered_level=offered_level))
+        self._replace(Incarnation(number, boot, nonce, tried, updates_digests=True))
         return number
 
     def mark_recovered(self) -> None:
@@ -176,10 +159,6 @@ class IncarnationTracker:
     def mark_registered(self) -> None:
         """Record that this incarnation is registered, and drop the earlier ones, which can no longer register."""
         self._replace(msgspec.structs.replace(self._current, tried=((self.incarnation, self.nonce),)))
-
-    def withdraw_offered_level(self) -> None:
-        """Record that the cluster's initial feature level is decided (M23)."""
-        self._replace(msgspec.structs.replace(self._current, offered_level=1))
 
     def record_clean_shutdown(self) -> None:
         """Record a clean shutdown. This must be the last write, after every log is flushed and closed (B4)."""

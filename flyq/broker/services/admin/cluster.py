@@ -82,7 +82,7 @@ def describe_cluster(
             reassigning=counts.reassigning,
             unregistered=sorted({*image.roster.added, *voters} - image.brokers.keys() - image.roster.removed),
             transactional_ids=len(image.transactions.ids),
-            created_since_0_9=context.created_since_0_9,
+            created_since_0_9=True,
         )
     )
 
