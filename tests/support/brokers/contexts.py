@@ -50,7 +50,6 @@ class Contexts:
             "suspension": lambda broker_id: None,
             "suspend_demotion": AsyncMock(),
             "metadata_may_be_behind": lambda: False,
-            "created_since_0_9": False,
             "agree_on_store": None,
         }
         return ClusterContext(*self._common, consensus=consensus, **defaults | fields)

@@ -12,8 +12,9 @@ import pytest
 
 from flyq.app.offline.new_cluster import make_plan, write_cluster
 from flyq.host import os_filesystem
-from flyq.metadata.commands.commands import AddBroker, SetFeatureLevel, encode_command
+from flyq.metadata.commands.commands import AddBroker, encode_command
 from flyq.model.errors import StorageFailed, StorageFull
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import AppendGroup, StoreTerm
 from flyq.raft.store.member_store import MemberStore
@@ -45,9 +46,7 @@ def stopped_cluster(
 
     `prepare` may add to the metadata.
     """
-    ids, metadata = list(range(1, voters + 1)), MetadataCluster(0)
-    for broker in ids:
-        metadata.register(broker, level=5)
+    ids, metadata = list(range(1, voters + 1)), MetadataCluster.at_level(HIGHEST_LEVEL, voters)
     if standalone:
         (root / "1/data").mkdir(parents=True)
         (root / "1/flyq.toml").write_text('[broker]\ndata_dir = "data"\n[log]\nretention_ms = "30d"\n')
@@ -55,9 +54,8 @@ def stopped_cluster(
     else:
         write_cluster(FS, str(root), make_plan([*map(address, ids)], "c", security=False, peer_tls=not observer), NOW)
     if observer:
-        metadata.do(SetFeatureLevel(5))
         metadata.do(AddBroker(4))
-        metadata.register(4, level=5)
+        metadata.register(4)
         MemberStore(FS, f"{root}/4/data/raft", "c", 4).initialise()
         text = (root / "1/flyq.toml").read_text().replace("= 1", "= 4")
         (root / "4/flyq.toml").write_text(text.replace("[cluster]", '[cluster]\nobserver = "4@127.0.0.1:4002:4003"'))

@@ -20,15 +20,21 @@ from flyq.metadata.commands.commands import (
 )
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.metadata.machine import MetadataMachine
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.raft.interfaces import Applied
 
 
 class MetadataCluster:
-    """Metadata with brokers 1 to `count` registered. It acts as the Raft leader `node_id`."""
+    """Metadata with brokers 1 to `count` registered. It acts as the Raft leader `node_id`.
 
-    def __init__(self, count: int = 3, node_id: int = 1) -> None:
+    `level` is active from the start, and is the level that brokers register by default. Only tests of the state machine
+    and of a broker's start should ask for a lower one.
+    """
+
+    def __init__(self, count: int = 3, node_id: int = 1, *, level: int = HIGHEST_LEVEL) -> None:
         self.node_id = node_id
         self.machine = MetadataMachine("c")
+        self.machine.image = self.image.with_feature_level(0, level)
         self.index = 0
         self.proposed: list[Command] = []
         for broker in range(1, count + 1):
@@ -36,8 +42,8 @@ class MetadataCluster:
 
     @classmethod
     def at_level(cls, level: int, count: int = 3) -> MetadataCluster:
-        """A cluster whose brokers support `level`, with that level active."""
-        cluster = cls(0)
+        """A cluster that a command has raised from level 1 to `level`, which its brokers support."""
+        cluster = cls(0, level=1)
         for broker in range(1, count + 1):
             cluster.register(broker, level=level)
         cluster.do(SetFeatureLevel(level))
@@ -65,7 +71,8 @@ class MetadataCluster:
             endpoints = {
                 name: BrokerEndpoint(endpoint.host, endpoint.port) for name, endpoint in known.endpoints.items()
             }
-        self.do(RegisterBroker(broker, incarnation, nonce, endpoints, **({"tried": tried} | extra)))
+        defaults = {"tried": tried, "level": self.image.feature_level}
+        self.do(RegisterBroker(broker, incarnation, nonce, endpoints, **(defaults | extra)))
 
     def fence(self, broker: int) -> None:
         """Fence the broker, as if its session had expired."""

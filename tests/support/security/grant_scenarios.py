@@ -178,7 +178,6 @@ async def producer_id_of_another_principal(rig):
 async def topic_replaced(rig):
     """A name leads to the new topic, and the old id is refused by the authorizer, like any unknown one."""
     await rig.start()
-    await rig.admin.delete_topics(["other"])  # the first deletion raises the feature level, which ends all grants
     await rig.expect(OK)
     await rig.admin.delete_topics(["t"])
     await rig.admin.create_topics({"t": {"num_partitions": 1}})

@@ -14,7 +14,7 @@ from flyq.metadata.commands.transaction_commands import (
     ReportMarker,
 )
 from flyq.metadata.image.delta import delta_between
-from flyq.model.feature_levels import TRANSACTIONS_LEVEL
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.records.builder import encode_batch
 from flyq.records.header import TRANSACTIONAL, parse_header, seal
 from flyq.records.markers import commits, decision_index, is_marker
@@ -31,7 +31,7 @@ class Leading(Bench):
     def __init__(self, policy: str = "group") -> None:
         super().__init__(1, policy)
         self.shared.lease = EndlessLease(1)
-        self.machine.image = self.machine.image.with_feature_level(self.index, TRANSACTIONS_LEVEL)
+        self.machine.image = self.machine.image.with_feature_level(self.index, HIGHEST_LEVEL)
         self.engine = ReplicationEngine(self.shared, self.now)
         self.engine.replicas[TP] = self.replica
         self.commit(CreateOffsetsTopic(1))

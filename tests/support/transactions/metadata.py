@@ -1,4 +1,4 @@
-"""A metadata state machine at the feature level of transactions, with shortcuts for their operations."""
+"""A metadata state machine with shortcuts for the operations of transactions."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.transaction_image import TransactionState
 from flyq.model import cbor
 from flyq.model.errors import FlyqError
-from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL, TRANSACTIONS_LEVEL
+from flyq.model.feature_levels import HIGHEST_LEVEL, TRANSACTION_HISTORY_LEVEL
 from tests.support.metadata.cluster import MetadataCluster
 
 Producer = tuple[bytes, int, int]
@@ -30,11 +30,8 @@ Producer = tuple[bytes, int, int]
 class TransactionCluster(MetadataCluster):
     """Has `__consumer_offsets` and the topic `orders`, whose three partitions are `keys`."""
 
-    def __init__(self, count: int = 3, level: int = TRANSACTIONS_LEVEL) -> None:
-        super().__init__(0)
-        for broker in range(1, count + 1):
-            self.register(broker, level=level)
-        self.machine.image = self.image.with_feature_level(self.index, level)
+    def __init__(self, count: int = 3, level: int = HIGHEST_LEVEL) -> None:
+        super().__init__(count, level=level)
         self.do(CreateOffsetsTopic(2))
         self.topic_id = self.create("orders", 3).topic_id
         self.keys = [(self.topic_id, partition) for partition in range(3)]
