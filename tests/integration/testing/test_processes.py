@@ -133,7 +133,7 @@ def test_async_plugins_xdist_and_the_report(tmp_path):
 
 def test_the_unused_plugin_imports_almost_nothing(tmp_path):
     code = "import pytest, sys; old = {*sys.modules}; import flyq.testing.pytest_plugin; print(*{*sys.modules} - old)"
-    expected = {"flyq", "flyq._aliases", "flyq._build", "flyq.version", "flyq.testing", "flyq.testing.pytest_plugin"}
+    expected = {"flyq", "flyq._build", "flyq.version", "flyq.testing", "flyq.testing.pytest_plugin"}
     assert set(output(tmp_path, "-c", code).split()) == expected
 
 
