@@ -23,10 +23,12 @@ from flyq.model.errors import (
     NotReady,
     NotUpgraded,
     RequestTimedOut,
+    UnsupportedVersion,
 )
 from flyq.model.limits import KIB, MAX_FETCH_BYTES, MAX_PAYLOAD, MAX_RESPONSE_METADATA
 from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse, ErrorResponse, Message
 from flyq.model.names import terminal_text
+from flyq.model.releases import OLDEST_RELEASE, is_too_old
 from flyq.net.advice import PYTHON, Advice
 from flyq.net.client_throttle import PROBE_SECONDS, ClientThrottle
 from flyq.net.confidential import is_confidential
@@ -124,6 +126,7 @@ class ClientConnection(FrameConnection):
             NotUpgraded: The server is not a FlyQ client port, or it refused the upgrade.
             NotReady: The broker is starting or has too many clients.
             AuthenticationFailed: The token or the client certificate is not valid.
+            UnsupportedVersion: The broker's release is too old for this client.
         """
 
         async def connect(address: HostAddress) -> ClientConnection:
@@ -135,16 +138,12 @@ class ClientConnection(FrameConnection):
             )
             try:
                 await connection._upgrade(token)
-                # This client connects to the leaders itself, so the broker must not forward its requests.
-                request = ApiVersionsRequest(client_id[:255], __version__, forward=False)
-                response, _ = await connection.start_call(apis.API_VERSIONS, request)
+                await connection._exchange_versions(client_id)
             except BaseException as error:
                 connection.abort()
                 if isinstance(error, ConnectionLost) and not connection.has_received_data:
                     raise await connection._explain_silent_close(error, ssl) from None
                 raise
-            assert isinstance(response, ApiVersionsResponse)
-            connection.hello, connection.principal = response, response.principal
             connection._heartbeat()
             return connection
 
@@ -163,6 +162,18 @@ class ClientConnection(FrameConnection):
                 raise refusal from None
             reason, details = _describe_failure(error, ssl, timeout, advice)
         raise BrokerUnreachable(f"{address}: {reason}", {"host": host, "port": port, **details})
+
+    async def _exchange_versions(self, client_id: str) -> None:
+        # This client connects to the leaders itself, so the broker must not forward its requests.
+        request = ApiVersionsRequest(client_id[:255], __version__, forward=False)
+        response, _ = await self.start_call(apis.API_VERSIONS, request)
+        assert isinstance(response, ApiVersionsResponse)
+        if is_too_old(version := response.broker_version):
+            raise UnsupportedVersion(
+                f"the broker at {self.address} runs FlyQ {version}; this client needs {OLDEST_RELEASE} or later; "
+                f"upgrade the brokers first, or use the client of FlyQ {version} until then"
+            )
+        self.hello, self.principal = response, response.principal
 
     async def _explain_silent_close(self, error: ConnectionLost, ssl: SSLContext | None) -> FlyqError:
         if ssl is None:

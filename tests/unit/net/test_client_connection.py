@@ -10,7 +10,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from flyq.model.errors import BrokerUnreachable, ConnectionLost, NotReady, NotUpgraded, RequestTimedOut
+from flyq.model.errors import (
+    BrokerUnreachable,
+    ConnectionLost,
+    NotReady,
+    NotUpgraded,
+    RequestTimedOut,
+    UnsupportedVersion,
+)
 from flyq.model.messages.core import ApiVersionsResponse, MetadataRequest, MetadataResponse
 from flyq.net.client import ClientConnection, Response
 from flyq.protocol import apis
@@ -64,6 +71,27 @@ async def test_a_server_that_is_not_a_broker(response: bytes, message: str) -> N
     async with server(response) as port:
         with pytest.raises(NotUpgraded, match=message):
             await ClientConnection.open("127.0.0.1", port)
+
+
+def greeting_of(version: str) -> bytes:
+    hello = ApiVersionsResponse(apis.api_ranges(), version, "c", 1, 1, 1)
+    return pack_frame(Kind.RESPONSE, 0, 1, 1, encode_message(hello))
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.10.0"])
+async def test_a_broker_of_an_unsupported_release_is_refused(version: str) -> None:
+    async with server(OPEN, [greeting_of(version)]) as port:
+        with pytest.raises(UnsupportedVersion, match="upgrade the brokers first") as caught:
+            await ClientConnection.open("127.0.0.1", port)
+    assert f"127.0.0.1:{port} runs FlyQ {version}" in caught.value.message and not caught.value.retriable
+
+
+@pytest.mark.parametrize("version", ["0.11.0", "1.0.0"])
+async def test_a_broker_of_a_supported_release_is_accepted(version: str) -> None:
+    async with server(OPEN, [greeting_of(version)]) as port:
+        client = await ClientConnection.open("127.0.0.1", port)
+        client.abort()
+    assert client.hello.broker_version == version
 
 
 async def test_a_broker_that_cannot_take_clients_yet_is_retried() -> None:
