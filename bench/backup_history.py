@@ -48,7 +48,7 @@ class Site:
         async with connect(self._primary) as client:
             await client.admin.create_topics({TOPIC: {"num_partitions": self._options.partitions}})
             await self._produce(self._count, b"")
-            await client.admin.create_backup(self._url, keep=self._count, raise_feature_level=True)
+            await client.admin.create_backup(self._url, keep=self._count)
         GeneratedHistory(self._store, f"{self._count}/", self._options.record_size).write()
         objects = sum(key.startswith(f"{self._count}/") for key in self._store.objects)
         size = format_size(self._store.objects[self._manifest].size)

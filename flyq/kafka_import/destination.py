@@ -7,7 +7,6 @@ from msgspec.structs import replace
 from flyq.client.api import Client
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restoring.execution import pages, raise_first_error
-from flyq.client.backup.restoring.opening import reuses_epochs
 from flyq.client.backup.restoring.survey import closed_log_bounds
 from flyq.kafka_import.batches import Chunk
 from flyq.kafka_import.offsets import GroupPlan
@@ -15,7 +14,6 @@ from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy
 from flyq.kafka_import.settings import PARTITIONER, effective
 from flyq.kafka_import.source.groups import SourceGroup
 from flyq.model.errors import OffsetConflict, UnknownTopic
-from flyq.model.feature_levels import SKIP_EPOCHS_LEVEL
 from flyq.model.messages import backup as b
 from flyq.model.messages.core import AlterTopicsRequest, DeleteTopicsRequest, TopicAlteration
 from flyq.model.messages.offset import AlterGroupRequest, ResetOffsetsRequest
@@ -26,8 +24,7 @@ from flyq.protocol import apis
 class Destination:
     """The FlyQ cluster. Methods retry across leader changes, and raise `FlyqError`."""
 
-    def __init__(self, client: Client, *, raise_feature_level: bool = False) -> None:
-        self._raise_feature_level = raise_feature_level
+    def __init__(self, client: Client) -> None:
         self._admin = client.admin
         self._remote = Remote(client)
         self._reusing_epochs: list[str] = []
@@ -38,16 +35,6 @@ class Destination:
         return [reuse_warning(self._reusing_epochs)] if self._reusing_epochs else []
 
     @property
-    def supported_level(self) -> int:
-        """The highest feature level that every broker supported when `metadata` was last called."""
-        return self._remote.supported_level
-
-    @property
-    def may_have_old_programs(self) -> bool:
-        """Whether the cluster may have run a release before 0.9, according to the last call of `metadata`."""
-        return self._remote.risks.earlier_release or self.supported_level < SKIP_EPOCHS_LEVEL
-
-    @property
     def has_remote_store(self) -> bool:
         """Whether the broker that answered the last call of `metadata` has `storage.remote_url`."""
         return self._remote.has_remote_store
@@ -55,16 +42,9 @@ class Destination:
     async def metadata(self) -> b.ClusterMetadata:
         return await self._remote.metadata("imports")
 
-    def preview_warnings(self, cluster: b.ClusterMetadata, closed: list[TopicCopy], *, finish: bool) -> list[str]:
+    def preview_warnings(self, closed: list[TopicCopy]) -> list[str]:
         """Return the risks of these topics for running Kafka clients (M20)."""
-        risks, warnings = self._remote.risks, []
-        removed = {topic.existing.topic_id for topic in closed if topic.existing and topic.action is Action.RECOPY}
-        may_raise = self._raise_feature_level and self.supported_level >= SKIP_EPOCHS_LEVEL
-        if closed and finish and reuses_epochs(risks, cluster, removed, may_raise=may_raise):
-            warnings.append(reuse_warning([topic.name for topic in closed]))
-        if closed and risks.producer_ids:
-            warnings.append(PRODUCER_IDS_WARNING)
-        return warnings
+        return [PRODUCER_IDS_WARNING] if closed and self._remote.risks.producer_ids else []
 
     async def usable_space(self) -> dict[int, int | None]:
         return await self._remote.usable_space()
@@ -93,7 +73,8 @@ class Destination:
 
     async def open(self, topic: TopicCopy) -> None:
         epoch = max(copy.last_epoch for copy in topic.partitions)
-        opening = b.Opening(epoch, raise_feature_level=self._raise_feature_level)
+        # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
+        opening = b.Opening(epoch, raise_feature_level=True)
         request = b.RestoreTopicRequest(topic.new, topic.marker, topic.topic_id, opening=opening)
         response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
         if response.reuses_epochs:

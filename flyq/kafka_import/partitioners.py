@@ -13,7 +13,6 @@ from flyq.kafka_import.settings import PARTITIONER
 from flyq.model.limits import KIB
 from flyq.records.header import iter_headers
 from flyq.records.key_sample import KeySample
-from flyq.records.partitioner import partitioner_level
 
 _PARTITIONS, _OFFSETS, _BYTES = 16, 200, 256 * KIB
 """The sample has the last offsets of some partitions, because older keys may date from a lower partition count."""
@@ -40,12 +39,6 @@ class PartitionerMatcher:
             for copy in [copy for copy in topic.partitions if copy.start < copy.end][:_PARTITIONS]:
                 await self._add_latest(copy, sample)
         name, doubt = choose_partitioner(sample, state.partitioner)
-        if partitioner_level(name) > max(self._flyq.supported_level, 1):
-            name, doubt = state.partitioner, f"{name} placed its keys, but not every broker is upgraded to have it"
-        elif partitioner_level(name) > 1 and name != configs.get(PARTITIONER) and self._flyq.may_have_old_programs:
-            self._report.warn(
-                f"{topic.name} gets partitioner={name}, which needs FlyQ's own producers to be 0.7 or newer"
-            )
         state.partitioner = name
         if doubt:
             self._report.warn(

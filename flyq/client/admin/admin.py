@@ -469,7 +469,6 @@ class Admin:
 
         Raises:
             UnknownGroup: The group does not exist.
-            UnknownApi: The coordinator runs a release that keeps no departures.
         """
         infos = await self._groups.describe([id_bytes("group", group)])
         [found] = (await departures_of(self._executor, infos.values())).values()
@@ -496,7 +495,6 @@ class Admin:
 
         Raises:
             InvalidConfig: A configuration key or value is invalid.
-            UnknownGroup: The group does not exist and cannot be created, because a broker is older than 0.3.0.
         """
         await self._groups.alter_group(group, set, remove, timeout_ms=to_ms(timeout_ms))
 
@@ -543,7 +541,6 @@ class Admin:
 
         Raises:
             NotAvailable: The cluster has no controller.
-            UnknownApi: The broker is too old to support transactions.
         """
         return await self._transactions.list_transactions(active_only)
 
@@ -670,24 +667,17 @@ class Admin:
             raise_errors=raise_errors,
         )
 
-    async def spread_coordinators(
-        self, *, raise_feature_level: bool = False, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
-    ) -> int:
+    async def spread_coordinators(self, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False) -> int:
         """Even out the coordinators of groups and transactions over the brokers. Groups keep their assignments.
 
         Args:
-            raise_feature_level: Raise the level to 12 if necessary, which prevents a rollback to FlyQ 0.7.
             timeout_ms: How long the broker may take.
             validate_only: Only count the moves.
 
         Returns:
             The number of `__consumer_offsets` partitions that got another coordinator.
-
-        Raises:
-            InvalidRequest: The feature level is too low, and may not or cannot be raised.
-            UnknownApi: The broker is too old.
         """
-        return await self._reassignments.spread_coordinators(raise_feature_level, to_ms(timeout_ms), validate_only)
+        return await self._reassignments.spread_coordinators(to_ms(timeout_ms), validate_only)
 
     async def plan_reassignments(
         self,
@@ -739,7 +729,7 @@ class Admin:
             The reassignments, without partitions that already have their target replicas.
 
         Raises:
-            InvalidRequest: A broker is unknown, listed twice, being decommissioned, short of disk space, or too old.
+            InvalidRequest: A broker is unknown, listed twice, being decommissioned, or short of disk space.
             MetadataConflict: The plan is outdated, or would remove a new replica that is still needed.
             UnknownPartition: A partition does not exist.
             UnknownTopic: A topic does not exist.
@@ -849,7 +839,6 @@ class Admin:
 
         Raises:
             MetadataConflict: A leader was forced on the partition again after `state` was obtained.
-            InvalidRequest: A broker must be upgraded first.
         """
         if not state.data_loss_possible:
             return False
@@ -926,8 +915,7 @@ class Admin:
             False if the ID was already added.
 
         Raises:
-            InvalidRequest: The ID was used before, the cluster has reached its broker limit or is standalone,
-                or a broker needs an upgrade.
+            InvalidRequest: The ID was used before, or the cluster has reached its broker limit or is standalone.
         """
         return await self._cluster.alter_broker(
             c.AlterBrokerRequest(broker_id, "add", to_ms(timeout_ms), validate_only)
@@ -985,7 +973,7 @@ class Admin:
 
         Raises:
             UnknownBroker: There is no such broker.
-            InvalidRequest: Every broker would be demoted, or a broker does not support feature level 13.
+            InvalidRequest: Every broker would be demoted.
             UsageError: `suspend_ms` is out of range, or is given without `cancel`.
         """
         request = c.AlterBrokerRequest(
@@ -1045,7 +1033,7 @@ class Admin:
         Raises:
             UnknownBroker: A new voter has not joined the cluster.
             NotAvailable: A new voter is down or behind, or the voters would have no quorum.
-            InvalidRequest: The count is invalid, a new voter is draining, or a broker needs an upgrade.
+            InvalidRequest: The count is invalid, or a new voter is draining.
         """
         return await self._cluster.set_voters(
             c.AlterVotersRequest(list(voters), to_ms(timeout_ms), validate_only, allow_even)
@@ -1100,7 +1088,6 @@ class Admin:
         Raises:
             ConfigError: `limit` is out of range.
             UnknownTopic: `topic` does not exist.
-            UnknownApi: Every broker runs a release that cannot list its clients.
         """
         if not 1 <= limit <= cl.MAX_LIMIT:
             raise ConfigError(f"limit must be from 1 to {cl.MAX_LIMIT}, not {limit}")
@@ -1587,7 +1574,6 @@ class Admin:
         keep: int | None = None,
         keep_for_ms: int | timedelta | None = None,
         full: bool = False,
-        raise_feature_level: bool = False,
         take_over: bool = False,
         erase_deleted: bool = False,
     ) -> BackupInfo:
@@ -1602,7 +1588,6 @@ class Admin:
             keep: Keep this many backups, including the new one.
             keep_for_ms: Keep each backup for this long after the next one replaced it.
             full: Copy all records again, instead of sharing them with the previous backup.
-            raise_feature_level: Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2.
             take_over: Confirm that this cluster is the location's owner. Until then, the owner's backups do not
                 expire, and remain the default for a restore.
             erase_deleted: Copy all records again and remove every earlier backup, so that the location holds no
@@ -1625,7 +1610,6 @@ class Admin:
             keep,
             to_ms(keep_for_ms),
             full=full,
-            raise_feature_level=raise_feature_level,
             take_over=take_over,
             erase_deleted=erase_deleted,
         )
@@ -1674,7 +1658,6 @@ class Admin:
         replace: bool = False,
         standby: bool = False,
         include_revoked: bool = False,
-        raise_feature_level: bool = False,
         offset_gap: int = 0,
         store_topics: Mapping[str, str] | None = None,
         history: str | None = None,
@@ -1698,8 +1681,6 @@ class Admin:
             standby: Copy only the new records, and leave the topics closed. A later call without it opens them.
             include_revoked: Also restore the tokens that this cluster has deleted since the backup, and
                 the grants of users that were deleted and created again.
-            raise_feature_level: Open the topics in new leader epochs on any cluster, so that running Kafka consumers
-                notice lost records. This prevents a rollback to FlyQ 0.8.
             offset_gap: Leave this many offsets unused in each partition, so that new records do not take those of lost
                 ones, and no running consumer skips them. It has no effect with `standby`.
             store_topics: `NAME:PARTITIONS` for each directory of a remote store that lacks a description, or `NAME`
@@ -1719,7 +1700,7 @@ class Admin:
             UsageError: `standby` is combined with `replace` or `rename`, the cluster would be its own standby, or
                 `offset_gap` is not from 0 to 2**31 - 1. Or a remote store needs `store_topics`, `history` or
                 `skip_objects`.
-            UnsupportedVersion: The brokers are too old, or the backup is too old for `standby`.
+            UnsupportedVersion: The backup is too old for `standby`.
             UnknownTopic: The backup lacks one of `topics`, or a topic in `rename` is not being restored.
             TopicExists: A topic exists in the cluster, and `replace` is not set. Without `topics`, a topic that has
                 never had a record is replaced anyway.
@@ -1739,7 +1720,6 @@ class Admin:
             standby=standby,
             include_revoked=include_revoked,
             offset_gap=offset_gap,
-            raise_feature_level=raise_feature_level,
         )
         skipped = [skip_objects] if isinstance(skip_objects, str) else list(skip_objects)
         store = StoreOptions(dict(store_topics or {}), history, skipped, skip_precheck=skip_precheck)

@@ -20,7 +20,6 @@ from flyq.model.errors import (
     InvalidReplicationFactor,
     InvalidRequest,
     RequestTimedOut,
-    UnknownApi,
     UnknownBroker,
     UnknownPartition,
     UnknownTopic,
@@ -40,7 +39,6 @@ T = TypeVar("T")
 _ITEMS_PER_REQUEST = 500
 """A number of partitions or topic names that always fits in one request."""
 _POLL_SECONDS = 0.2
-_UPGRADE_MESSAGE = "a broker is too old to reassign partitions; upgrade all brokers first"
 
 
 class Reassignment(msgspec.Struct, frozen=True):
@@ -112,10 +110,7 @@ class ReassignmentAdmin:
         for chunk in [None] if names is None else _chunks(names):
             request = r.ListReassignmentsRequest(chunk, all_partitions=all_partitions)
             while True:
-                try:
-                    page = await self._executor.read(apis.LIST_REASSIGNMENTS, request)
-                except UnknownApi:
-                    raise UnknownApi(_UPGRADE_MESSAGE) from None
+                page = await self._executor.read(apis.LIST_REASSIGNMENTS, request)
                 assignments.update(
                     {
                         TopicPartition(assignment.topic, assignment.partition): assignment
@@ -254,19 +249,16 @@ class ReassignmentAdmin:
         changed = []
         for chunk in _chunks(entries):
             request = r.AlterReassignmentsRequest(chunk, throttle, timeout_ms, validate_only)
-            try:
-                response = await self._executor.write(apis.ALTER_REASSIGNMENTS, request, timeout_ms)
-            except UnknownApi:
-                raise UnknownApi(_UPGRADE_MESSAGE) from None
+            response = await self._executor.write(apis.ALTER_REASSIGNMENTS, request, timeout_ms)
             changed += response.changed
         return changed
 
-    async def spread_coordinators(self, raise_feature_level: bool, timeout_ms: int, validate_only: bool) -> int:
-        request = r.SpreadCoordinatorsRequest(raise_feature_level, timeout_ms, validate_only)
-        try:
-            return (await self._executor.write(apis.SPREAD_COORDINATORS, request, timeout_ms)).moved
-        except UnknownApi:
-            raise UnknownApi("a broker is too old to move coordinators; upgrade all brokers first") from None
+    async def spread_coordinators(self, timeout_ms: int, validate_only: bool) -> int:
+        # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
+        request = r.SpreadCoordinatorsRequest(
+            raise_feature_level=True, timeout_ms=timeout_ms, validate_only=validate_only
+        )
+        return (await self._executor.write(apis.SPREAD_COORDINATORS, request, timeout_ms)).moved
 
     async def running(self, topics: Iterable[str] | None) -> list[Reassignment]:
         return await self._with_progress(list((await self._assignments(topics)).values()))

@@ -34,7 +34,6 @@ async def create(
     keep_for_ms: int | None,
     *,
     full: bool,
-    raise_feature_level: bool,
     take_over: bool,
     erase_deleted: bool,
 ) -> BackupInfo:
@@ -47,7 +46,6 @@ async def create(
             _ignore,
             full=full,
             retention=retention,
-            raise_feature_level=raise_feature_level,
             take_over=take_over,
             erase_deleted=erase_deleted,
         )

@@ -23,7 +23,6 @@ from flyq.model.errors import (
     NotReady,
     OutcomeUnknown,
     UnknownTopic,
-    UnsupportedVersion,
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
@@ -62,8 +61,6 @@ class Remote:
         self._cluster = client if isinstance(client, Cluster) else client._require_open_cluster()
         self.principal = ""
         """The authenticated principal of this client. Set by `metadata`."""
-        self.supported_level = 0
-        """That of the `ExportMetadataResponse`. Set by `metadata`."""
         self.risks = b.RestoreRisks()
         """Set by `metadata`."""
         self.has_remote_store = False
@@ -85,7 +82,7 @@ class Remote:
         except NotAuthorized as error:
             raise NotAuthorized(f"{purpose} require a superuser: {error.message}") from None
         self.principal, self.index, self._lineage = first.principal, first.index, first.lineage
-        self.supported_level, self.risks = first.supported_level, first.risks or b.RestoreRisks()
+        self.risks = first.risks or b.RestoreRisks()
         self.has_remote_store = first.remote_store
 
         async def catch_up() -> None:
@@ -163,7 +160,6 @@ class Remote:
         return await self._on_any_broker(lambda connection: self._request(connection, api, request))
 
     async def _request(self, connection: Connection, api: Api[Q, R], request: Q) -> tuple[R, memoryview]:
-        _check_support(connection, api)
         try:
             return await self._cluster.request(connection, api, request, api.response)
         except OutcomeUnknown as error:
@@ -214,7 +210,6 @@ class Remote:
             nonlocal data
             if leaders[0].topic_id != request.topic_id:
                 raise UnknownTopic(f"topic {topic!r} was deleted and recreated")
-            _check_support(connection, api)
             request.leader_epoch = leaders[0].leader_epoch
             result, data = await self._progress.call(connection, api, request, payload)
             assert isinstance(result, api.response)
@@ -223,11 +218,6 @@ class Remote:
         outcome = await request_leaders(self._cluster, [tp], send, advanced_at=self._progress.advanced_at)
         raise_first_error(outcome)
         return cast(PartitionResponse, outcome[tp]), data
-
-
-def _check_support(connection: Connection, api: Api) -> None:
-    if all(supported.key != api.key for supported in connection.hello.apis):
-        raise UnsupportedVersion(f"broker {connection.hello.broker_id} does not support backups; upgrade it first")
 
 
 async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[Any]], *, small: bool = False) -> None:

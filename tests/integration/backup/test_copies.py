@@ -58,7 +58,7 @@ class Site:
             await live.admin.create_topics(["orders", "audit"])
             await produce(live, "a")
             for _ in range(3):
-                await live.admin.create_backup(self.path, keep=3, raise_feature_level=True)
+                await live.admin.create_backup(self.path, keep=3)
             shutil.copytree(self.root / "live", self.root / "copy", ignore=shutil.ignore_patterns("ballast", "*.tmp"))
             return await self.confirmed(live)
 
@@ -76,7 +76,7 @@ class Site:
         """Run `create --keep 1`. Return the manifest and the warnings."""
         directory = BackupDirectory(str(self.path))
         with directory.opened(write=True):
-            job = BackupRun(Remote(client), directory, lambda _: None, retention=Retention(1), raise_feature_level=True)
+            job = BackupRun(Remote(client), directory, lambda _: None, retention=Retention(1))
             return await job.run(int((time.time() + day * 86400) * 1000)), " ".join(job.warnings)
 
     async def back_up(self, name):

@@ -108,7 +108,7 @@ async def test_the_last_backup_of_a_deleted_topic_is_held_and_found(client, loca
 async def test_a_loss_that_is_not_kept_is_reported(client, location):
     await client.admin.create_backup(location)
     await client.admin.delete_topics(["orders"])
-    [warning] = (await client.admin.create_backup(location, keep=1, raise_feature_level=True)).warnings
+    [warning] = (await client.admin.create_backup(location, keep=1)).warnings
     assert "is not kept" in warning and not data_files(location)
 
 

@@ -44,7 +44,7 @@ async def add_backups(client, count):
     backups = []
     for _ in range(count):
         await produce(client, "a", bytes(50_000))
-        backups.append(await client.admin.create_backup(URL, raise_feature_level=True))
+        backups.append(await client.admin.create_backup(URL))
     return backups
 
 

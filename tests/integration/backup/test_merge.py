@@ -189,7 +189,7 @@ async def test_a_damaged_file_is_replaced_instead_of_merged(client, location, po
     data = bytearray(snapshot(location)[name])
     data[position] ^= 1
     BackupDirectory(location).storage.replace(name, bytes(data))
-    [warning] = (await client.admin.create_backup(location, raise_feature_level=True)).warnings
+    [warning] = (await client.admin.create_backup(location)).warnings
     assert f"{name} is damaged" in warning and warning.endswith("the partition was copied again")
     await assert_restores(client, location, await contents(client))
 

@@ -16,8 +16,6 @@ from flyq.client.backup.remote import Remote
 from flyq.client.backup.restoring.execution import RestoreRun
 from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
 from flyq.client.cluster.leaders import request_leaders
-from flyq.model.messages.backup import RestoreTopicRequest
-from flyq.model.messages.core import NewTopic
 from flyq.model.messages.security import AclInfo
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
@@ -240,20 +238,6 @@ async def test_a_transaction_that_commits_after_the_freeze_is_kept(client, path,
     assert [key for _, key in await keys(client, kept)] == [b"committed"]
 
 
-@pytest.mark.parametrize(("level", "asked", "expected"), [(1, False, 1), (5, False, 5), (5, True, 8), (6, False, 8)])
-@pytest.mark.lowest_level
-async def test_a_backup_prevents_a_rollback_only_if_asked(tmp_path, path, level, asked, expected) -> None:
-    async with broker(tmp_path / "data") as client:
-        if level == 5:
-            await Remote(client).call(apis.RESTORE_TOPIC, RestoreTopicRequest(NewTopic("restored", 1, 1), "0" * 16))
-        elif level == 6:
-            await client.admin.create_topics(["__underscores"])
-        assert (await client.admin.describe_cluster()).feature_level == level
-        backup = await client.admin.create_backup(path, raise_feature_level=asked)
-        assert (await client.admin.describe_cluster()).feature_level == expected
-    assert any("--raise-feature-level" in warning for warning in backup.warnings) == (expected < 8)
-
-
 async def test_the_time_of_the_last_backup_survives_a_restart(tmp_path, path) -> None:
     async def samples(client) -> list[float]:
         async with aiohttp.ClientSession() as session, session.get(f"http://{client.address}/metrics") as response:
@@ -263,7 +247,7 @@ async def test_the_time_of_the_last_backup_survives_a_restart(tmp_path, path) ->
     async with broker(tmp_path / "data") as client:
         assert await samples(client) == []
         before = int(time.time())
-        await client.admin.create_backup(path, raise_feature_level=True)
+        await client.admin.create_backup(path)
         [completed] = await samples(client)
         assert before <= completed <= time.time()
     async with broker(tmp_path / "data") as client:

@@ -5,13 +5,10 @@ import pytest
 import flyq
 from flyq.app.config import BrokerSection
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restoring.steps import Reporter
-from flyq.model.feature_levels import RESTORE_LEVEL, SKIP_EPOCHS_LEVEL
 from flyq.model.messages import offset as o
 from flyq.model.messages.producer import InitProducerIdRequest
-from flyq.model.restored_epochs import FIRST_OPENING_EPOCH, PRODUCER_IDS_WARNING, reuse_warning
+from flyq.model.restored_epochs import FIRST_OPENING_EPOCH, PRODUCER_IDS_WARNING
 from flyq.protocol import apis
-from flyq.storage.datadir.created_since_0_9 import CREATED_SINCE_0_9_FILE
 from tests.support.backup.backups import broker, produce
 from tests.support.backup.failover import end_of_epoch, new_producer_id
 from tests.support.kafka.listener import kafka_broker, raw_client
@@ -35,16 +32,10 @@ async def source(tmp_path, path):
         yield client
 
 
-@pytest.fixture(params=["highest", pytest.param("lowest", marks=pytest.mark.lowest_level)])
-def each_initial_level() -> None:
-    """Run a test on a new cluster, and on one that skips epochs as an upgraded one does."""
-
-
 async def epoch(client, topic="orders"):
     return (await client.admin.describe_partitions([topic]))[0].leader_epoch
 
 
-@pytest.mark.usefixtures("each_initial_level")
 async def test_rebuilt_clusters_with_one_id_and_no_new_records_never_repeat_a_number(source, path, tmp_path):
     cluster_id = (await source.admin.describe_cluster()).cluster_id
     epochs, ids = [await epoch(source)], [0]
@@ -60,7 +51,6 @@ async def test_rebuilt_clusters_with_one_id_and_no_new_records_never_repeat_a_nu
     assert len(set(ids)) == 4
 
 
-@pytest.mark.usefixtures("each_initial_level")
 async def test_positions_go_back_to_the_end_of_the_backup_despite_the_standbys_elections(source, path, tmp_path):
     async with broker(tmp_path / "standby") as standby:
         await standby.admin.restore_backup(path, standby=True)
@@ -82,42 +72,27 @@ async def test_positions_go_back_to_the_end_of_the_backup_despite_the_standbys_e
         await until(is_rewound)
 
 
-@pytest.mark.lowest_level
-async def test_a_cluster_in_use_warns_unless_it_may_raise_its_level(source, path, tmp_path):
+async def test_a_cluster_in_use_skips_only_the_epochs_of_restored_topics(source, path, tmp_path):
     async with kafka_broker(tmp_path) as running, flyq.connect(running.address) as target:
         admin = target.admin
         await admin.create_topics(["live"])
         assert await admin.restore_backup(path, ["orders"], rename={"orders": "copy"}) == []
-        [warning] = await admin.restore_backup(path, ["other"])
-        assert "can skip records of topic other" in warning
-        assert (await admin.describe_cluster()).feature_level == RESTORE_LEVEL
-        assert await admin.restore_backup(path, ["orders"], raise_feature_level=True) == []
-        assert (await admin.describe_cluster()).feature_level == SKIP_EPOCHS_LEVEL
-        assert await epoch(target) >= FIRST_OPENING_EPOCH and await epoch(target, "live") == 1
+        assert await admin.restore_backup(path, ["orders"]) == []
+        assert await epoch(target) >= FIRST_OPENING_EPOCH and await epoch(target, "live") == 0
 
 
-@pytest.mark.parametrize("is_recent", [False, True])
 @pytest.mark.parametrize("topics", [[], ["orders", "newer-than-the-backup"]])
-@pytest.mark.lowest_level
-async def test_a_restarted_cluster_is_protected_or_warns_in_the_preview(
-    source, path, tmp_path, monkeypatch, topics, is_recent
-):
-    previewed = []
-    monkeypatch.setattr(Reporter, "approve", lambda _, plan: previewed.extend(plan.warnings) or True)
+async def test_a_restarted_cluster_is_protected(source, path, tmp_path, topics):
     async with kafka_broker(tmp_path):
-        if is_recent:
-            (tmp_path / "data" / CREATED_SINCE_0_9_FILE).touch()
+        pass
     async with kafka_broker(tmp_path) as running, flyq.connect(running.address) as target:
         if topics:
             await target.admin.create_topics(topics)
             await new_producer_id(target)
-        assert await target.admin.restore_backup(path) == previewed
-        assert (await epoch(target) >= FIRST_OPENING_EPOCH) == is_recent
-    assert (reuse_warning(["orders", "other"]) in previewed) != is_recent
-    assert (PRODUCER_IDS_WARNING in previewed) == (bool(topics) and not is_recent)
+        assert PRODUCER_IDS_WARNING not in await target.admin.restore_backup(path)
+        assert await epoch(target) >= FIRST_OPENING_EPOCH
 
 
-@pytest.mark.usefixtures("each_initial_level")
 async def test_a_producer_that_precedes_the_restore_shares_no_id_with_the_sources(tmp_path, path):
     async def send(running, producer_id):
         async with raw_client(running.kafka_address) as raw:

@@ -228,7 +228,7 @@ async def test_paged_listing(source, url, proxy):
         await source.admin.create_backup(url, keep=1)
     proxy.handler = proxy.forward
     assert len(await names(url)) == len(before) + len(keys)
-    assert not (await source.admin.create_backup(url, keep=1, raise_feature_level=True)).warnings
+    assert not (await source.admin.create_backup(url, keep=1)).warnings
     assert await names(url) == before | foreign
     await assert_restores(source, url)
 
@@ -272,7 +272,7 @@ async def test_refused_upload_leaves_the_backup_valid(source, url, proxy, refuse
 async def test_prefix_with_special_characters(source, url):
     url += "/é +[1]~"
     for full in False, True:
-        assert not (await source.admin.create_backup(url, keep=1, full=full, raise_feature_level=True)).warnings
+        assert not (await source.admin.create_backup(url, keep=1, full=full)).warnings
     assert len(await names(url)) == 3
     await assert_restores(source, url)
 

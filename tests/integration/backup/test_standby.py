@@ -120,13 +120,10 @@ async def test_a_change_of_settings_alone_is_followed(primary, standby, follow):
     assert (await topics(standby))["orders"].configs == {"retention.bytes": "1000000000"}
 
 
-async def test_what_cannot_be_followed(primary, standby, path, monkeypatch):
+async def test_what_cannot_be_followed(primary, standby, path):
     await primary.admin.create_backup(path)
     with pytest.raises(errors.UsageError, match="its own standby"):
         await primary.admin.restore_backup(path, standby=True)
-    with monkeypatch.context() as patch, pytest.raises(errors.UnsupportedVersion, match="standby's brokers"):
-        patch.setattr(planning, "STANDBY_LEVEL", 1000)
-        await standby.admin.restore_backup(path, standby=True)
     await standby.admin.restore_backup(path, standby=True)
     manifest = BackupDirectory(str(path)).read_manifest()
     manifest.series, manifest.sequence = {}, 0

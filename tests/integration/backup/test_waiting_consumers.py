@@ -13,9 +13,7 @@ import flyq
 from flyq import errors
 from flyq.broker.services.coordination import groups, withheld_offsets
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restoring import survey as planning
 from flyq.client.backup.restoring.execution import RestoreRun
-from flyq.model.feature_levels import STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
 from tests.support.backup.applications import application, java_application
 from tests.support.backup.backups import ORDERS, produce
 from tests.support.kafka.listener import kafka_broker
@@ -146,7 +144,6 @@ def after_each(monkeypatch, step, event):
         pytest.param(aio_kafka, True, id="aiokafka", marks=pytest.mark.heavy),
     ],
 )
-@pytest.mark.lowest_level
 async def test_a_waiting_consumer_starts_at_its_offset(sites, monkeypatch, consume, is_member):
     async with running(consume, sites) as offsets:
         await until(sites.has_members) if is_member else await sites.next_offset_fetch()
@@ -157,8 +154,6 @@ async def test_a_waiting_consumer_starts_at_its_offset(sites, monkeypatch, consu
         await sites.standby.admin.restore_backup(sites.path)
         await until(lambda: 4 in offsets)
     assert offsets == [2, 3, 4]
-    level = (await sites.standby.admin.describe_cluster()).feature_level
-    assert level == (WAITING_CONSUMERS_LEVEL if is_member else STANDBY_LEVEL)
 
 
 @pytest.mark.parametrize("consume", [native, librdkafka])
@@ -216,7 +211,7 @@ async def test_a_member_that_joins_during_the_failover(sites, monkeypatch):
     async with contextlib.AsyncExitStack() as stack:
         readers = []
         after_each(monkeypatch, "_restore_records", join)
-        await sites.standby.admin.restore_backup(sites.path, raise_feature_level=True)
+        await sites.standby.admin.restore_backup(sites.path)
         await until(lambda: 2 in readers[0])
     assert readers == [[1, 2]]
 
@@ -246,12 +241,9 @@ async def test_a_waiting_worker_gets_only_the_unfinished_jobs(sites):
         assert (await first).record.offset == 1
 
 
-async def test_members_still_block_a_failover_on_older_brokers_and_other_resets(sites, monkeypatch):
+async def test_members_still_block_other_resets(sites):
     async with running(native, sites):
         await until(sites.has_members)
-        with monkeypatch.context() as patch, pytest.raises(errors.GroupHasMembers):
-            patch.setattr(planning, "WAITING_CONSUMERS_LEVEL", 1000)
-            await sites.standby.admin.restore_backup(sites.path)
         await sites.follow()
         await sites.standby.admin.restore_backup(sites.path)
         with pytest.raises(errors.GroupHasMembers):

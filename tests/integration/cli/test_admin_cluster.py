@@ -357,13 +357,9 @@ def test_a_loss_is_reported_until_it_is_acknowledged(brokers: AdminBrokers, admi
     assert b"data-loss" in admin("cluster", "health").out
     assert b"data-loss" in admin("topics", "describe", "orders").out
     how = ("partitions", "acknowledge-loss", "orders")
-    refused = admin(*how, "-y")
-    assert refused.code != 0 and "upgrade" in refused.err + refused.out.decode()
-    for broker in (1, 2, 3):
-        brokers.metadata.register(broker, level=6)
     assert admin_json(*how, "--dry-run")["results"][0]["result"] == "would be acknowledged"
     assert admin(*how).code == 2
-    assert brokers.metadata.state("orders").data_loss_possible and brokers.metadata.image.feature_level < 6
+    assert brokers.metadata.state("orders").data_loss_possible
     assert admin_json(*how, "-y")["results"][0]["result"] == "acknowledged"
     assert b"data-loss" not in admin("cluster", "health").out
     assert "nothing to acknowledge" in admin(*how, "-y").err

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from flyq.sync import connect
 from tests.support.commands import Flyq, read_line, start, stop
 from tests.support.manual.json_documents import check
 
@@ -183,27 +182,19 @@ def test_pruning_deletes_only_what_was_applied(flyq: Flyq) -> None:
     assert prune("", "--prune-unmanaged") == []
 
 
-@pytest.mark.lowest_level
-def test_a_restarted_cluster_keeps_its_feature_level_until_asked(flyq: Flyq, tmp_path: Path) -> None:
-    def apply(address: str, topics: str, *options: str) -> tuple[str, int]:
-        text = f"topics: {{{topics}}}".encode()
-        done = flyq("admin", "apply", "-", "--prune=topics", "-y", "-b", address, *options, stdin=text)
+def test_a_restarted_cluster_remembers_what_was_applied(flyq: Flyq, tmp_path: Path) -> None:
+    def apply(address: str, topics: str) -> str:
+        done = flyq(
+            "admin", "apply", "-", "--prune=topics", "-y", "-b", address, stdin=f"topics: {{{topics}}}".encode()
+        )
         assert done.code == 0, done.err
-        with connect(address) as client:
-            return done.out.decode() + done.err, client.admin.describe_cluster().feature_level
+        return done.out.decode()
 
     data = "--data-dir", str(tmp_path / "data")
-    with dev_broker(*data):
-        pass
     with dev_broker(*data) as address:
-        output, level = apply(address, "a, b")
-        assert "pass --raise-feature-level" in output
-        assert level == apply(address, "a", "--raise-feature-level", "--dry-run")[1] < 9
-        output, level = apply(address, "a", "--raise-feature-level")
-        assert "not pruned: b" in output
-        assert level == 9
+        apply(address, "a")
     with dev_broker(*data) as address:
-        assert "- topic a" in apply(address, "")[0]
+        assert "- topic a" in apply(address, "")
 
 
 def test_a_file_prunes_only_the_entries_of_its_owner(flyq: Flyq) -> None:

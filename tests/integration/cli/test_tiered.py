@@ -12,9 +12,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from flyq.app.config import KEYS
-from flyq.model.tiered_config import OLD_BACKUPS_WARNING
 from flyq.sync import connect
-from flyq.testing import FlyqBroker
 from tests.support.commands import ROOT, environment, read_line, start, stop
 from tests.support.manual.console import console_steps, run_step
 
@@ -162,7 +160,7 @@ def test_previews_count_both_tiers(flyq, cold):
 
     def deleted(*arguments):
         result = flyq("admin", "topics", "alter", name, "--dry-run", *arguments)
-        assert result.code == 0 and OLD_BACKUPS_WARNING not in result.err, result.err
+        assert result.code == 0, result.err
         return int(re.search(r"about (\d+) of 100 offsets", result.err)[1])
 
     assert 48 <= deleted("-c", "retention.bytes=400000") <= 52
@@ -174,23 +172,6 @@ def test_previews_count_both_tiers(flyq, cold):
 
 def test_a_topic_without_tiering_has_no_local_start_offset(flyq, topic):
     assert "local_start_offset" not in described(flyq, topic)
-
-
-@pytest.mark.parametrize("is_new", [True, pytest.param(False, marks=pytest.mark.lowest_level)])
-def test_enabling_warns_of_old_backup_commands_unless_the_cluster_is_newer(flyq, tmp_path, is_new):
-    def warns(*arguments):
-        result = flyq("admin", *arguments, "-b", broker.bootstrap_servers)
-        assert result.code == 0, result.err
-        return OLD_BACKUPS_WARNING in result.err
-
-    (store := tmp_path / "store").mkdir()
-    (file := tmp_path / "topics.toml").write_text('[topics.orders.configs]\n"remote.storage.enable" = true\n')
-    with FlyqBroker({"storage.remote_url": str(store)}) as broker:
-        assert not warns("topics", "create", "orders")
-        assert warns("apply", file, "--dry-run") != is_new
-        assert warns("topics", "alter", "orders", "-c", "remote.storage.enable=true") != is_new
-        assert warns("topics", "create", "events", "-c", "remote.storage.enable=true") != is_new
-        assert not warns("apply", file, "--dry-run")
 
 
 def test_the_topic_list_has_the_remote_size(flyq, cold):

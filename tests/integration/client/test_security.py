@@ -182,15 +182,6 @@ async def test_an_acl_with_an_inapplicable_operation_is_refused(listener: FakeLi
             await client.admin.alter_acls([Acl(SHOP, Operation.READ, ResourceKind.CLUSTER, "cluster")])
 
 
-@pytest.mark.lowest_level
-async def test_the_feature_level_rises_with_the_first_user_and_not_before(listener: FakeListener) -> None:
-    async with listener.connect(ANONYMOUS) as client:
-        await client.admin.create_topics(["orders"])
-        assert listener.broker.core.image.feature_level == 1
-        await client.admin.create_user("ann")
-        assert listener.broker.core.image.feature_level == 2
-
-
 @pytest.mark.parametrize("group", [None, "shop"])
 async def test_a_pattern_matches_only_readable_topics(listener: FakeListener, group: str | None) -> None:
     async with asyncio.timeout(60), listener.connect(ADMIN) as client:

@@ -56,7 +56,7 @@ async def back_up(
     """Return the bytes copied and the warnings."""
     directory, sizes, remote = BackupDirectory(str(path)), [], RemoteWithHook(client, event)
     with directory.opened(write=True):
-        job = BackupRun(remote, directory, sizes.append, full=full, retention=Retention(keep), raise_feature_level=True)
+        job = BackupRun(remote, directory, sizes.append, full=full, retention=Retention(keep))
         manifest = await job.run(0)
     assert remote.event is None
     assert not directory.problems(manifest.files(), lambda _: None)

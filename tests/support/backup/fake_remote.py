@@ -2,7 +2,6 @@
 
 from msgspec.structs import replace
 
-from flyq.model.feature_levels import WAITING_CONSUMERS_LEVEL
 from flyq.model.messages import backup as b
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
@@ -12,7 +11,6 @@ class FakeRemote:
     """Has the methods of `Remote`. All partitions that a restore exports have the same offsets and size."""
 
     principal = "admin"
-    supported_level = WAITING_CONSUMERS_LEVEL
     risks = b.RestoreRisks()
     has_remote_store = True
     index = 1

@@ -16,7 +16,6 @@ from flyq.raft.store.store import STANDALONE_FILE
 from flyq.storage.datadir import disk_reserve as disk_reserve
 from flyq.storage.datadir.checkpoint import CHECKPOINT_FILE
 from flyq.storage.datadir.copy_guard import ACCEPT_COPY_FILE, ACCEPTED_LINEAGE_FILE
-from flyq.storage.datadir.created_since_0_9 import CREATED_SINCE_0_9_FILE
 from flyq.storage.datadir.directory import DIRECTORY_META
 from flyq.storage.datadir.incarnation import CLEAN_FILE, INCARNATION_FILE
 from flyq.storage.datadir.lineage import LINEAGE_FILE
@@ -65,7 +64,8 @@ def test_names_are_those_of_the_storage() -> None:
     written = {disk_reserve.RESERVE_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, DIRECTORY_META, LOCK, SCRUB_FILE}
     written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE, RETENTION_DEFAULTS_FILE, LINEAGE_FILE}
-    written |= {JOURNAL_FILE, PENDING_FILE, RETIRED_GROUPS_FILE, CREATED_SINCE_0_9_FILE}
+    written |= {JOURNAL_FILE, PENDING_FILE, RETIRED_GROUPS_FILE}
+    written |= {"auto-demote"}  # of 0.9.0 to 0.11.0
     written |= {ACCEPT_COPY_FILE, ACCEPTED_LINEAGE_FILE, OFFSETS_RETENTION_FILE}
     assert written == dev._FILES
 

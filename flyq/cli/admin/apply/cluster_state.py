@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from flyq.cli.admin.apply.file import DesiredState
 from flyq.cli.admin.apply.managed import Managed
 from flyq.client.backup.remote import Remote
-from flyq.model.errors import NotAuthorized, UnsupportedVersion
+from flyq.model.errors import NotAuthorized
 from flyq.model.limits import MAX_MANAGED_KEYS_PER_COMMAND
 from flyq.model.messages import managed as mg
 from flyq.model.messages.backup import ClusterMetadata
@@ -20,12 +20,11 @@ _PURPOSE = "apply and export"
 
 
 class ClusterState(NamedTuple):
-    """A cluster's entries. `principal` is the caller, and `record` says whether `managed` can be stored."""
+    """A cluster's entries. `principal` is the caller."""
 
     metadata: ClusterMetadata
     principal: str
     managed: Managed
-    record: mg.DescribeManagedResponse
 
 
 async def read_metadata(client: AdminClient) -> ClusterMetadata:
@@ -37,22 +36,19 @@ async def read_state(client: AdminClient, owner: str) -> ClusterState:
     """Like `read_metadata`, with the record of what `owner` manages."""
     remote = Remote(client)
     try:  # keys first, so that those of a concurrent run's new entries are not taken for stale
-        record, keys = await remote.call(apis.DESCRIBE_MANAGED, mg.DescribeManagedRequest())
-    except UnsupportedVersion:
-        record, keys = mg.DescribeManagedResponse(), memoryview(b"")
+        _, keys = await remote.call(apis.DESCRIBE_MANAGED, mg.DescribeManagedRequest())
     except NotAuthorized as error:
         raise NotAuthorized(f"{_PURPOSE} require a superuser: {error.message}") from None
     stored = set(mg.split_keys(bytes(keys)))
     metadata = await remote.metadata(_PURPOSE)
     user_times = {name: user.created_ms for name, user in (await client.admin.describe_users()).items()}
-    return ClusterState(metadata, remote.principal, Managed(metadata, user_times, stored, owner), record)
+    return ClusterState(metadata, remote.principal, Managed(metadata, user_times, stored, owner))
 
 
 async def record_managed(client: AdminClient, desired: DesiredState) -> None:
-    """Record that the file's entries are managed, and forget deleted entries. This activates feature level 9."""
+    """Record that the file's entries are managed, and forget deleted entries."""
     state, size = await read_state(client, desired.owner), MAX_MANAGED_KEYS_PER_COMMAND
     add, remove = state.managed.missing_keys(desired), state.managed.stale_keys(desired)
-    # An empty request still raises the level.
-    for start in range(0, max(len(add), len(remove), 0 if state.record.active else 1), size):
+    for start in range(0, max(len(add), len(remove)), size):
         request = mg.AlterManagedRequest(b"".join(add[start : start + size]), b"".join(remove[start : start + size]))
         await Remote(client).call(apis.ALTER_MANAGED, request)

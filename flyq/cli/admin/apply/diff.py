@@ -32,7 +32,6 @@ from flyq.model.security import (
     SecurityView,
     user_principal,
 )
-from flyq.model.tiered_config import is_tiered
 from flyq.model.topic_config import broker_defaults, effective_values
 from flyq.security.authn.scram import make_credential
 from flyq.security.authz.authorizer import decide
@@ -99,7 +98,6 @@ class Plan:
     added_acls: list[Acl] = field(default_factory=list)
     removed_acls: list[Acl] = field(default_factory=list)
     quotas: dict[str, Update] = field(default_factory=dict)
-    starts_tiering: bool = False
 
 
 def make_plan(
@@ -192,8 +190,6 @@ class _Planner:
                 counts = {"partitions": entry.partitions or 1, "replication_factor": entry.replication_factor}
                 given = {key: count for key, count in counts.items() if count} | dict(entry.configs)
                 plan.changes.append(Change(CREATE, "topic", name, tuple(f"{k}: {v}" for k, v in given.items())))
-        tiered = {name for name, topic in existing.items() if is_tiered(topic.configs)}
-        plan.starts_tiering = any(is_tiered(new.configs) and name not in tiered for name, new in desired.topics.items())
         for name in sorted(existing.keys() - set(plan.deleted_topics)):
             old = existing[name].configs
             if losses := list(find_losses(before | old, after | configs.get(name, old))):

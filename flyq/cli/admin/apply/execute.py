@@ -46,10 +46,8 @@ class Execution:
         self.warnings: list[str] = []
         """The broker's warnings about settings that it accepts."""
 
-    async def run(
-        self, passwords: Mapping[str, str], principal: str, throttle: int | None, *, record: bool = False
-    ) -> None:
-        """With `record`, also record the entries as managed. Raises `FlyqError`, whose message names the entry."""
+    async def run(self, passwords: Mapping[str, str], principal: str, throttle: int | None) -> None:
+        """Make the changes, and record the entries as managed. Raises `FlyqError`, whose message names the entry."""
         admin, plan, dry_run = self._admin, self._plan, self._dry_run
         own = [name for name in plan.new_passwords if user_principal(name) == principal]
         await self._topics()
@@ -70,7 +68,7 @@ class Execution:
         for subject, update in plan.quotas.items():  # late, because a quota may throttle this client
             with self._entry(entry_name("quotas", subject)):
                 await admin.alter_quota(subject, cast(Any, update.set), update.remove, validate_only=dry_run)
-        if record:
+        if not dry_run:
             await record_managed(self._client, self._desired)
         await self._set_passwords(own, passwords)
 

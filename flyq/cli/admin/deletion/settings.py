@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, cast
 from flyq.cli.admin.deletion.estimate import Deletion
 from flyq.cli.admin.deletion.preview import has_login, in_time, preview_deletions
 from flyq.cli.admin.deletion.space_preview import warn_of_ignored_limits
-from flyq.cli.admin.previews import show_topic_warnings, warn_of_tiering
+from flyq.cli.admin.previews import show_topic_warnings
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import note
 from flyq.cli.common.results import error_of
@@ -62,8 +62,6 @@ async def alter_topics(
         elif affected:
             confirm_or_continue(f"{risk}Continue?")
     outcomes = await send(validate_only=dry_run)
-    if any(outcome.error is None for outcome in outcomes.values()):
-        await warn_of_tiering(client, values)
     show_topic_warnings(outcomes.values())
     return outcomes
 

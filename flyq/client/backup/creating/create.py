@@ -37,10 +37,8 @@ from flyq.model.errors import (
     StorageFailed,
     UnknownPartition,
     UnknownTopic,
-    UnsupportedVersion,
     UsageError,
 )
-from flyq.model.feature_levels import BACKUP_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic, Lineage, RecordBackupRequest
 from flyq.protocol import apis
@@ -56,9 +54,8 @@ class BackupRun:
 
     `remote` reads from the cluster. `on_progress` receives the size of each copied chunk. With `full`, no file of the
     previous backup is reused. `retention` replaces the location's retention, unless it is the default.
-    `raise_feature_level` lets the cluster record the backup's time even if that prevents a rollback. `take_over`
-    makes this cluster the owner of the location. `erase_deleted` leaves only the records that the cluster still
-    has in the location. The constructor does blocking I/O.
+    `take_over` makes this cluster the owner of the location. `erase_deleted` leaves only the records that the cluster
+    still has in the location. The constructor does blocking I/O.
     """
 
     def __init__(
@@ -69,7 +66,6 @@ class BackupRun:
         *,
         full: bool = False,
         retention: Retention | None = None,
-        raise_feature_level: bool = False,
         take_over: bool = False,
         erase_deleted: bool = False,
     ) -> None:
@@ -78,7 +74,6 @@ class BackupRun:
         self._on_progress = on_progress
         self._full = full or erase_deleted
         self._erase_deleted = erase_deleted
-        self._raise_feature_level = raise_feature_level
         self._history = History(directory)
         if self._history.latest is None:
             directory.check_destination()
@@ -187,7 +182,7 @@ class BackupRun:
 
     def _protect(self, own: Manifest) -> None:
         """Keep `own` and the backups before it until a takeover, because another cluster may have written them."""
-        can_compare = bool(self._lineages or own.lineages)  # brokers up to 0.4 never have any
+        can_compare = bool(self._lineages or own.lineages)  # backups of FlyQ 0.4 and earlier have none
         self._history.may_be_copy = can_compare and not self._history.take_over
 
     def _protection_warnings(self) -> list[str]:
@@ -310,17 +305,14 @@ class BackupRun:
 
     async def _record(self, manifest: Manifest) -> None:
         """Update the cluster's last-backup metric. The backup is complete even if this fails."""
-        request = RecordBackupRequest(manifest.backup_id, raise_feature_level=self._raise_feature_level)
-        reason = f"that needs feature level {BACKUP_LEVEL} on all brokers"
-        if not self._raise_feature_level:
-            reason += "; to activate it, which prevents a rollback to FlyQ 0.2, pass --raise-feature-level once"
+        # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
+        request = RecordBackupRequest(manifest.backup_id, raise_feature_level=True)
         try:
-            with contextlib.suppress(UnsupportedVersion):  # an older broker
-                if (await self._remote.call(apis.RECORD_BACKUP, request))[0].recorded:
-                    return
+            await self._remote.call(apis.RECORD_BACKUP, request)
         except FlyqError as error:
-            reason = error.message
-        self.warnings.append(f"the backup is complete, but its time was not recorded for monitoring: {reason}")
+            self.warnings.append(
+                f"the backup is complete, but its time was not recorded for monitoring: {error.message}"
+            )
 
     def _manifest(self, metadata: ClusterMetadata, now_ms: int) -> Manifest:
         metadata.topics = [topic for topic in metadata.topics if topic.name not in self._skipped]

@@ -25,7 +25,6 @@ from flyq.model.errors import (
     MetadataConflict,
     OffsetConflict,
     TopicExists,
-    UnknownGroup,
     UserExists,
     error_from_code,
 )
@@ -69,8 +68,8 @@ class RestoreRun:
         """Where the records of replaced topics are, which offsets expired, and which topics reuse leader epochs."""
         found = [f"the records that topic {name} had before are in {new}" for name, new in sorted(self._kept.items())]
         found += sorted(self._partition_warnings)
-        if self._reusing_epochs and (warning := reuse_warning(self._reusing_epochs)) not in self._plan.warnings:
-            found.append(warning)
+        if self._reusing_epochs:
+            found.append(reuse_warning(self._reusing_epochs))
         return found
 
     async def validate(self) -> None:
@@ -196,8 +195,7 @@ class RestoreRun:
         """A final restore ends the standby here, because no later backup could fill the holes that it writes."""
         backup_id = None if self._plan.standby else topic.marker
         update = b.StandbyUpdate(copy.marker, topic.new.configs, topic.new.partitions, backup_id)
-        may_raise_level = self._plan.has_waiting_members or self._plan.opening.raise_feature_level
-        update.failover = may_raise_level and topic.new.name in self._plan.awaited
+        update.failover = topic.new.name in self._plan.awaited
         request = b.AlterStandbyRequest(copy.topic.topic_id, update, validate_only=validate_only)
         with _named_errors(topic):
             await self._remote.call(apis.ALTER_STANDBY, request)
@@ -258,8 +256,7 @@ class RestoreRun:
                 # A group of Kafka clients rejects starting positions, so ignore `OffsetConflict` and `GroupHasMembers`.
                 raise_first_error(response.partitions, OffsetConflict, GroupHasMembers)
         if group.configs:
-            with suppress(UnknownGroup):  # brokers before 0.3.0 cannot store the configs of a group without offsets
-                await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs))
+            await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs))
 
     async def _restore_access(self, additions: b.ClusterMetadata) -> None:
         call = self._remote.call

@@ -2,32 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 
 from msgspec.structs import replace
 
 from flyq.client.backup.remote import Remote
-from flyq.model.errors import OffsetConflict, UnsupportedVersion
-from flyq.model.feature_levels import PARKING_LEVEL
+from flyq.model.errors import OffsetConflict
 from flyq.model.limits import MAX_SHARE_STATE_BYTES
 from flyq.model.messages import offset as o
-from flyq.model.messages.backup import ExportedGroup
 from flyq.model.messages.core import PartitionRef
-from flyq.model.names import group_text
 from flyq.protocol import apis
 
 _ATTEMPTS = 5
-
-
-def check_parking_support(remote: Remote, groups: Iterable[ExportedGroup]) -> None:
-    """Raise `UnsupportedVersion` if a broker would ignore the pages of these groups, and so lose their jobs."""
-    for group in groups:
-        if group.has_pages and remote.supported_level < PARKING_LEVEL:
-            raise UnsupportedVersion(
-                f"queue {group_text(group.group)} has parked jobs, which need FlyQ 0.5 or later on every broker; "
-                "upgrade the cluster, or restore only other topics"
-            )
 
 
 async def restore_parked(remote: Remote, group: bytes, ref: PartitionRef, offset: int, state: o.ShareState) -> None:

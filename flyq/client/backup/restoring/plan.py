@@ -36,8 +36,8 @@ class RestoreOptions(NamedTuple):
     `access` is true, users, tokens, ACLs and quotas are restored too. `rename` maps names in the backup to new names.
     With `replace`, an existing topic is replaced, and its records are kept in another topic. `standby` copies only
     records, and leaves the topics closed. `include_revoked` also restores what `AccessPlan` would withhold.
-    `raise_feature_level` is as in `Opening`. `offset_gap` offsets stay unused after the records of each partition.
-    `from_store` says that the manifest stands for a remote store.
+    `offset_gap` offsets stay unused after the records of each partition. `from_store` says that the manifest stands
+    for a remote store.
     """
 
     topics: Sequence[str] | None = None
@@ -48,7 +48,6 @@ class RestoreOptions(NamedTuple):
     replace: bool = False
     standby: bool = False
     include_revoked: bool = False
-    raise_feature_level: bool = False
     offset_gap: int = 0
     from_store: bool = False
 
@@ -97,8 +96,7 @@ class RestorePlan:
 
     `unused` names the topics of `target` that have never had a record, such as those that `flyq admin apply` has just
     created. They are replaced without `options.replace`. `closed_logs` has the partitions of its closed topics.
-    `is_original` says that the backup is from this cluster's own past. `members_can_wait` says that its brokers can
-    restore offsets in a failover while their groups have members.
+    `is_original` says that the backup is from this cluster's own past.
 
     Raises `TopicExists`, `GroupHasMembers`, or for a wrong new name `UnknownTopic`, `InvalidName` or `UsageError`.
     """
@@ -114,7 +112,6 @@ class RestorePlan:
         *,
         closed_logs: Mapping[str, Sequence[LogBounds]] | None = None,
         is_original: bool = False,
-        members_can_wait: bool = False,
     ) -> None:
         self._manifest, self._source, self._target = manifest, manifest.metadata, target
         self._options, self.now_ms = options, now_ms
@@ -123,7 +120,7 @@ class RestorePlan:
         self.backup_id, self.cut = manifest.backup_id, manifest.cut
         self.created_ms, self.age_ms = manifest.created_ms, now_ms - manifest.created_ms
         self.replace, self.standby, self.from_store = options.replace, options.standby, options.from_store
-        self.opening = opening_of(manifest, raise_feature_level=options.raise_feature_level)
+        self.opening = opening_of(manifest)
         self._closed_logs = closed_logs or {}
         self.replaced: list[ExportedTopic] = []
         """The existing topics that will be replaced."""
@@ -144,13 +141,11 @@ class RestorePlan:
         self._check_standby_changes(names)
         affected = [*self.obsolete, *(topic for topic in target.topics if topic.name in names)]
         self.is_failover = not self.standby and any(topic.standby or topic.failover for topic in affected)
-        self.awaited = set(filter(self._has_no_readers, names)) if self.is_failover and members_can_wait else set()
+        self.awaited = set(filter(self._has_no_readers, names)) if self.is_failover else set()
         """The topics whose consumers wait for their offsets, and so need not stop (M19)."""
         if count := sum(topic.name in unused for topic in self.replaced):
             self.warnings.append(f"{count} existing topic(s) have never had a record, and will be replaced")
         self.additions.groups = self._groups()
-        active = {group.group for group in target.groups if group.members}
-        self.has_waiting_members = any(group.offsets and group.group in active for group in self.additions.groups)
         if options.access:
             self._add_access(principal, is_original=is_original)
         self._warn_of_renamed_access()
@@ -274,7 +269,7 @@ class RestorePlan:
     def _topic(self, topic: ExportedTopic) -> TopicPlan:
         name, marker = self._name_and_marker(topic.name)
         source, target, existing = self._source, self._target, self._resumed(name, marker)
-        # `broker_configs` are the topic defaults in a broker's config file. Older brokers also report
+        # `broker_configs` are the topic defaults in a broker's config file. Older backups also have
         # min.insync.replicas, which has no effect in that file, so `broker_defaults` removes the setting.
         defaults = broker_defaults(target.broker_configs) | target.configs | self.additions.configs
         inherited = effective_values(defaults)

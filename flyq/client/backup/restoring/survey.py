@@ -1,19 +1,17 @@
-"""Reads from a cluster what a `RestorePlan` needs, and checks that its brokers can restore the backup."""
+"""Reads from a cluster what a `RestorePlan` needs."""
 
 from __future__ import annotations
 
 from flyq.client.backup.disk_space import Addition, check_room, space_warnings
 from flyq.client.backup.manifest import Manifest
 from flyq.client.backup.remote import Remote, for_each
-from flyq.client.backup.restoring.opening import restart_advice, reuses_epochs
-from flyq.client.backup.restoring.parked_jobs import check_parking_support
+from flyq.client.backup.restoring.opening import restart_advice
 from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.standby import LogBounds
 from flyq.client.backup.takeover import is_same_or_copy
 from flyq.model.errors import FlyqError, UnsupportedVersion, UsageError
-from flyq.model.feature_levels import REVOCATION_LEVEL, SKIP_EPOCHS_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
 from flyq.model.messages import backup as b
-from flyq.model.restored_epochs import PRODUCER_IDS_WARNING, reuse_warning
+from flyq.model.restored_epochs import PRODUCER_IDS_WARNING
 from flyq.model.tiered_config import check_overrides, is_tiered
 from flyq.model.topic_config import FROZEN, parse_topic_config
 from flyq.protocol import apis
@@ -28,7 +26,7 @@ async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptio
     names = {options.rename.get(name, name) for name in options.topics or manifest.partitions}
     is_original = (options.access or options.standby) and await _is_original(remote, cluster, manifest)
     if options.standby:
-        _check_standby(remote, manifest, is_original)
+        _check_standby(manifest, is_original)
 
     async def check(topic: b.ExportedTopic) -> None:
         try:
@@ -46,46 +44,19 @@ async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptio
         remote, [topic for topic in cluster.topics if is_started(topic, manifest) and topic.name in names]
     )
     plan = RestorePlan(
-        manifest,
-        cluster,
-        options,
-        remote.principal,
-        now_ms,
-        unused,
-        closed_logs=logs,
-        is_original=is_original,
-        members_can_wait=remote.supported_level >= WAITING_CONSUMERS_LEVEL,
+        manifest, cluster, options, remote.principal, now_ms, unused, closed_logs=logs, is_original=is_original
     )
-    check_parking_support(remote, plan.additions.groups)
-    if plan.additions.has_revocations and remote.supported_level < REVOCATION_LEVEL:
-        raise UnsupportedVersion(
-            "the backup records deleted users, whose certificates stay revoked only with FlyQ 0.7 or later on every "
-            "broker; upgrade the cluster, or restore with --no-access"
-        )
     if options.standby:  # they were planned only to report the problems of a failover in advance
         plan.additions = b.ClusterMetadata(cluster.cluster_id)
     if additions := _additions(plan, logs):
         plan.warnings += space_warnings("restore", additions, await remote.usable_space())
-    if same_names := [topic.new.name for topic in plan.pending if topic.new.name not in options.rename.values()]:
+    if any(topic.new.name not in options.rename.values() for topic in plan.pending):
         if not plan.standby:
-            plan.restarts = restart_advice(
-                remote.risks, remote.supported_level, is_failover=plan.is_failover, has_gap=plan.offset_gap > 0
-            )
-            if _reuses_epochs(remote, cluster, plan, unused):
-                plan.warnings.append(reuse_warning(same_names))
+            plan.restarts = restart_advice(remote.risks, has_gap=plan.offset_gap > 0)
         is_later_run = plan.standby and any(topic.standby for topic in cluster.topics)
         if remote.risks.producer_ids and not is_later_run and not await _is_original(remote, cluster, manifest):
             plan.warnings.append(PRODUCER_IDS_WARNING)
     return plan
-
-
-def _reuses_epochs(remote: Remote, cluster: b.ClusterMetadata, plan: RestorePlan, unused: set[str]) -> bool:
-    # A replaced topic that has records stays, under another name.
-    removed = [*plan.obsolete, *(topic for topic in plan.replaced if topic.name in unused)]
-    removed += (topic.discards for topic in plan.pending if topic.discards)
-    raises_level = plan.opening.raise_feature_level or plan.has_waiting_members
-    may_raise = raises_level and remote.supported_level >= SKIP_EPOCHS_LEVEL
-    return reuses_epochs(remote.risks, cluster, {topic.topic_id for topic in removed}, may_raise=may_raise)
 
 
 def _additions(plan: RestorePlan, logs: dict[str, list[LogBounds]]) -> list[Addition]:
@@ -155,11 +126,9 @@ async def _is_original(remote: Remote, cluster: b.ClusterMetadata, manifest: Man
     return is_same_or_copy(cluster, (), manifest) or is_same_or_copy(cluster, await remote.lineages(), manifest)
 
 
-def _check_standby(remote: Remote, manifest: Manifest, is_original: bool) -> None:
+def _check_standby(manifest: Manifest, is_original: bool) -> None:
     if is_original:
         raise UsageError("a cluster cannot be its own standby; after a failover, stop the schedule of --standby")
-    if remote.supported_level < STANDBY_LEVEL:
-        raise UnsupportedVersion(f"--standby needs feature level {STANDBY_LEVEL}; upgrade the standby's brokers first")
     if manifest.partitions.keys() - manifest.series.keys():
         raise UnsupportedVersion(
             f"a standby cannot follow backup {manifest.backup_id}, because FlyQ 0.7 or earlier wrote it; upgrade FlyQ "

@@ -1,6 +1,6 @@
 """Makes the members that wait at a standby join again, so that they fetch the offsets that a failover restores (M19).
 
-A member may have been told that its group has no offset: by FlyQ 0.8, or because it also reads an open topic.
+A member may have been told that its group has no offset, for example because it also reads an open topic.
 """
 
 from __future__ import annotations
