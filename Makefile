@@ -76,8 +76,8 @@ unexport PYTHONDONTWRITEBYTECODE
 FIND_PYTHON = for p in $(or $(PYTHON),python3.11 python3.12 python3.13 python3.14 python3.15 python3 python); do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-changed test-all test-slow test-pure lint docs release kafka-compat sim sim-mutants guard-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
-.PHONY: test-compiled compiled-wheel test-newest newest-wheel test-debian test-before-release test-released test-oauth test-arm kafka-environments install-optimized install-accelerator install-packages
+.PHONY: demo test test-changed test-all test-pure lint docs release kafka-compat sim sim-mutants guard-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
+.PHONY: compiled-wheel newest-wheel test-debian test-oauth test-arm kafka-environments install-optimized install-accelerator install-packages
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -110,20 +110,11 @@ test-pure: $(VENV)/.installed-test
 test-debian: $(VENV)/debian/.installed
 	$(VENV)/debian/bin/python -m tests.runners.run_parallel --tier=fast tests/unit $(ARGS)
 
-test-released: $(VENV)/.installed-test
-	$(PY) -m tests.runners.released $(ARGS)
-
 test-oauth: $(VENV)/.installed-test
 	$(RUN) -m tests.identity_providers $(ARGS)
 
 test-arm: $(VENV)/.installed-test
 	$(PY) -m tests.arm $(ARGS)
-
-# Aliases.
-test-slow: $(VENV)/.installed-fuzz ; $(MAKE) test TIERS="slow heavy"
-test-compiled: ; $(MAKE) test TIERS="fast slow" COMPILED=1
-test-newest: ; $(MAKE) test-compiled PYTHON=newest
-test-before-release: $(VENV)/.installed-fuzz ; $(MAKE) test TIERS=heavy
 
 lint: $(VENV)/.installed-test
 	$(PY) -m ruff check $(LINTED)

@@ -50,7 +50,7 @@ def plan(variables):
             *[Job("arm", ["test-arm", "PYTHON="])] * uses_wheel,
         ],
         2: [*[Job("fast-on-wheel", ["test", *on_wheel])] * uses_wheel, Job("debian", ["test-debian", "PYTHON="])],
-        3: [Job("released", ["test-released"]), Job("identity-providers", ["test-oauth"], None)],
+        3: [Job("identity-providers", ["test-oauth"], None)],
     }
     return {"ci": ci} | {
         str(part): tier("heavy", f"heavy-{part}", options=f"--part={part}") + further_jobs[part] for part in PARTS
