@@ -33,9 +33,7 @@ include_patterns = [
     "docs/**",
     "examples/README.md",
 ]
-# Released messages name these paths of the repository, which now only say where their pages went.
-MOVED_PAGES = ["client", "configuration", "deploy", "metrics", "monitoring", "protocol", "security"]
-exclude_patterns = [".*", "build", *(f"docs/{name}.md" for name in MOVED_PAGES)]
+exclude_patterns = [".*", "build"]
 CONTRIBUTORS_BOOK = "docs/internals/index"
 
 myst_heading_anchors = 4

@@ -35,7 +35,7 @@ def test_the_handbook_keeps_to_its_word_limit():
 
 def test_every_page_is_in_one_book():
     counts = Counter([*book(FIRST_PAGE), *book(CONTRIBUTORS_BOOK)])
-    pages = [page for page in CHECKOUT.glob("docs/**/*.md") if "This page has moved." not in page.read_text()]
+    pages = CHECKOUT.glob("docs/**/*.md")
     assert {str(page.relative_to(CHECKOUT)): counts[page] for page in pages if counts[page] != 1} == {}
 
 

@@ -1,4 +1,4 @@
-"""Links to the manual lead to a page and a heading: those that any release prints, and those of the working tree."""
+"""Links to the manual lead to a page and a heading."""
 
 import os
 import re
@@ -6,19 +6,11 @@ import re
 import pytest
 
 from tests.support.commands import CHECKOUT
-from tests.support.manual.links import RELEASED_LINKS, SHIPPED, links_in, resolves
+from tests.support.manual.links import SHIPPED, links_in, resolves
 
 pytestmark = pytest.mark.interpreted
 
 TEXT_FILES = {".py", ".js", ".json", ".yml", ".yaml", ".toml", ".sh", ".txt", ".tpl", ".service", ".html", ""}
-
-
-def test_the_links_of_every_release_lead_somewhere():
-    links = RELEASED_LINKS.read_text().split()
-    assert len(links) > 100
-    assert [link for link in links if not resolves(link)] == [], (
-        "keep the page or heading, with a link to the new place"
-    )
 
 
 def test_the_links_in_messages_alerts_and_docstrings_lead_somewhere():

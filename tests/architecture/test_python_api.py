@@ -27,9 +27,6 @@ PUBLIC_NAMES = [
     *(f"flyq.{name}" for name in flyq.__all__ if name not in ("FlyqError", "sync", "__version__")),
     *(f"flyq.sync.{name}" for name in flyq.sync.__all__),
     *(f"flyq.codecs.{name}" for name in flyq.codecs.__all__),
-    "flyq.ConsumerBatch",
-    "flyq.Worker",
-    "flyq.Job",
     "flyq.GroupConsumer.subscribe",
 ]
 
@@ -48,7 +45,7 @@ def test_the_acks_type_lists_the_accepted_values() -> None:
 
 def test_importing_the_package_does_not_import_the_client() -> None:
     modules = python("-c", "import flyq, sys; print(*sys.modules)").split()
-    assert {name for name in modules if name.startswith("flyq.")} == {"flyq._aliases", "flyq._build", "flyq.version"}
+    assert {name for name in modules if name.startswith("flyq.")} == {"flyq._build", "flyq.version"}
     assert "asyncio" not in modules
 
 
@@ -61,7 +58,7 @@ def test_every_error_is_exported() -> None:
 def test_the_reference_has_every_public_name() -> None:
     text = "".join(page.read_text() for page in (ROOT / "docs/reference/python-api").glob("*.md"))
     listed = set(re.findall(r"^\.\. auto\w+:: ([\w.]+)", text, re.MULTILINE))
-    expected = {*PUBLIC_NAMES, "flyq.errors", "flyq.errors.FlyqError", *(f"flyq.{name}" for name in flyq._TYPE_EXPORTS)}
+    expected = {*PUBLIC_NAMES, "flyq.errors", "flyq.errors.FlyqError"}
     expected |= {f"{module.__name__}.{name}" for module in (flyq.plugins, testing) for name in module.__all__}
     assert expected - listed == {"flyq.GroupConsumer.subscribe"}  # a member of a listed class
 
@@ -103,7 +100,10 @@ def omissions(member: Any) -> Iterator[str]:
 def test_public_docstrings_are_complete() -> None:
     public = {}
     for path in PUBLIC_NAMES:
-        target = public[path] = pkgutil.resolve_name(path)
+        target = pkgutil.resolve_name(path)
+        if get_args(target):  # a type alias, whose docstring is only in the source
+            continue
+        public[path] = target
         if inspect.isclass(target):
             public |= {f"{path}.{name}": member for name, member in members(target).items()}
     assert [f"{path}: {omission}" for path, member in public.items() for omission in omissions(member)] == []

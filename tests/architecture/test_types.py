@@ -65,7 +65,7 @@ def modules() -> Iterator[tuple[str, str]]:
             yield f"{name}_{number}.py", source
     for path in ROOT.glob("examples/*/*.py"):
         yield path.name, f"{with_typed_fixtures(path.read_text())}from context import FlyqBroker, FlyqCluster{FOOTER}"
-    yield "exports.py", "import flyq\n" + "".join(f"flyq.{name}\n" for name in (*flyq.__all__, *flyq._TYPE_EXPORTS))
+    yield "exports.py", "import flyq\n" + "".join(f"flyq.{name}\n" for name in flyq.__all__)
 
 
 @pytest.mark.heavy

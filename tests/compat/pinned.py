@@ -1,15 +1,8 @@
-"""The pinned names of released interfaces, and the fields of a JSON document."""
+"""The fields of a JSON document."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-
-from tests.compat.versions import HERE
-
-
-def pinned(name: str) -> dict[str, list[str]]:
-    return json.loads((HERE / f"signatures-{name}.json").read_text())
 
 
 def fields(document: object, path: str) -> Iterator[str]:

@@ -1,4 +1,8 @@
-"""Describe the Python API, commands, settings, routes and metrics. `signatures RELEASE` prints the pinned file.
+"""Describe the names that the manual documents: the Python API, commands, settings, routes and metrics.
+
+After a release or a deliberate break, rewrite the snapshot of them:
+
+    .venv/bin/python -m tests.compat.signatures > tests/compat/documented_names.json
 
 A parameter is written `name` if positional and `-name` if keyword-only, with a trailing `?` if optional.
 """
@@ -10,9 +14,8 @@ import inspect
 import json
 import pkgutil
 import re
-import sys
 import typing
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -23,32 +26,59 @@ from flyq.app.config import BrokerConfig
 from flyq.cli.root import root
 from flyq.telemetry.catalogue import METRICS
 
+ROOT = Path(__file__).parents[2]
+SNAPSHOT = Path(__file__).with_name("documented_names.json")
+
+PUBLIC_MODULES = (
+    *("flyq", "flyq.codecs", "flyq.errors", "flyq.outbox", "flyq.outbox.django", "flyq.outbox.sqlalchemy"),
+    *("flyq.plugins", "flyq.sync", "flyq.testing"),
+)
+"""The manual documents every name that these export."""
+NOT_IMPORT_PATHS = re.compile(
+    r"flyq\.("
+    r"assignor|compaction|index|partitioner|retention|validator"  # entry point groups
+    r"|audit|settings"  # loggers
+    r"|[EW]\d+"  # Django's checks
+    r"|meta|service|token|toml"  # files
+    r"|bootstrap|enabled|feature|producer"  # properties of Kafka's tools
+    r"|NAMESPACE|example"  # host names
+    r")\b"
+)
+DJANGO_TASKS = "flyq.tasks.django"
+"""Importing this module needs Django 6, and therefore Python 3.12."""
+
 # FlyQ creates these objects, so their constructors are private.
 NO_CONSTRUCTOR = {
-    *("Admin", "Client", "Connection", "Consumer", "Delivery", "GroupConsumer", "Producer", "SendResults"),
+    *("Admin", "Client", "Consumer", "Delivery", "GroupConsumer", "Producer", "SendResults"),
     *("Job", "Transaction", "Worker"),
 }
-NAME_ONLY = ("flyq.replica.partition.Partition", "flyq.testing.pytest_plugin.")
 SPECIAL_METHODS = {f"__{name}__" for name in ("aenter", "aiter", "await", "call", "enter", "getitem", "iter", "len")}
 
 Entry = tuple[str, list[str]]
 
 
-def public_paths(release: str) -> Iterator[str]:
-    """Yield the paths that `release` and its predecessors made public."""
-    for section in re.split(r"^# ", Path(__file__).with_name("public_api.txt").read_text(), flags=re.MULTILINE)[2:]:
-        name, *paths = section.split()
-        for path in paths:
-            if not path.endswith(".*"):
-                yield path
-                continue
-            module = pkgutil.resolve_name(path[:-2])
-            classes = [
-                key for key, found in inspect.getmembers(module, inspect.isclass) if issubclass(found, Exception)
-            ]
-            yield from (path[:-1] + key for key in getattr(module, "__all__", classes))
-        if name == release:
-            return
+def user_pages() -> list[Path]:
+    """Return the pages of the manual, without the book for contributors."""
+    pages = [page for page in ROOT.glob("docs/**/*.md") if not page.is_relative_to(ROOT / "docs/internals")]
+    return sorted([ROOT / "README.md", ROOT / "examples/README.md", *pages])
+
+
+def paths_in(text: str) -> set[str]:
+    """Return the import paths in a page's prose and code."""
+    paths = set(re.findall(r"(?<![\w./@$-])flyq(?:\.\w+)+", text))
+    for module, enclosed, names in re.findall(r"from (flyq[\w.]*) import (?:\(([^)]+)\)|(\w[\w, ]*))", text):
+        paths.update(f"{module}.{name.split()[0]}" for name in (enclosed or names).split(",") if name.strip())
+    return {path for path in paths if not NOT_IMPORT_PATHS.match(path)}
+
+
+def documented_paths() -> list[str]:
+    """Return the import paths that the manual shows or documents, except those that need Django 6."""
+    paths = {path for page in user_pages() for path in paths_in(page.read_text())}
+    for name in PUBLIC_MODULES:
+        module = pkgutil.resolve_name(name)
+        errors = [key for key, found in inspect.getmembers(module, inspect.isclass) if issubclass(found, Exception)]
+        paths.update(f"{name}.{key}" for key in getattr(module, "__all__", errors))
+    return sorted(path for path in paths if not path.startswith(DJANGO_TASKS))
 
 
 def parameters(target: Any) -> list[str]:
@@ -69,6 +99,21 @@ def literal_values(alias: Any) -> list[object]:
     if typing.get_origin(alias) is typing.Literal:
         return list(typing.get_args(alias))
     return [value for member in typing.get_args(alias) for value in literal_values(member)]
+
+
+def struct_fields(annotation: Any) -> list[str]:
+    """Return the fields of a struct, or of the structs in a container."""
+    own = getattr(annotation, "__struct_fields__", getattr(annotation, "__dataclass_fields__", ()))
+    inner = [field for member in typing.get_args(annotation) for field in struct_fields(member)]
+    return [*(field for field in own if not field.startswith("_")), *inner]
+
+
+def result_entries() -> Iterator[Entry]:
+    """Yield the fields of each admin method's result, whose class has no documented path."""
+    for name, method in inspect.getmembers(flyq.Admin, inspect.isfunction):
+        result = eval(method.__annotations__.get("return", "None"), inspect.unwrap(method).__globals__)  # noqa: S307
+        if not name.startswith("_") and (fields := struct_fields(result)):
+            yield f"flyq.Admin.{name} result", [f"-{field}?" for field in fields]
 
 
 def python_entries(path: str) -> Iterator[Entry]:
@@ -121,7 +166,7 @@ def broker_entries() -> Iterator[Entry]:
         fields = getattr(BrokerConfig(), section)
         if isinstance(fields, frozenset | bool):  # not a section
             continue
-        if isinstance(fields, dict):  # named sections; their type is not imported, because older releases lack it
+        if isinstance(fields, dict):  # named sections
             fields = typing.get_args(typing.get_type_hints(BrokerConfig)[section])[1]
         yield f"[{section}]", [f"-{key}?" for key in fields.__struct_fields__]
     source = "".join(path.read_text() for path in Path(flyq.__file__).with_name("gateway").rglob("*.py"))
@@ -131,10 +176,14 @@ def broker_entries() -> Iterator[Entry]:
         yield f"{metric.kind} {metric.name}", [f"-{label}" for label in metric.labels]
 
 
-def describe(release: str) -> dict[str, list[str]]:
-    paths = [path for path in public_paths(release) if not path.startswith(NAME_ONLY)]
-    entries = [entry for path in paths for entry in python_entries(path)]
-    return dict([*entries, *command_entries("$ flyq", root), *broker_entries()])
+def describe(paths: Iterable[str]) -> dict[str, list[str]]:
+    """Return the parameters of each name under the import paths, and of all commands, settings, routes and metrics."""
+    entries = [entry for path in paths for entry in [(f"import {path}", []), *python_entries(path)]]
+    return dict([*entries, *result_entries(), *command_entries("$ flyq", root), *broker_entries()])
+
+
+def read_snapshot() -> dict[str, list[str]]:
+    return json.loads(SNAPSHOT.read_text())
 
 
 def is_compatible(old: list[str], new: list[str]) -> bool:
@@ -151,5 +200,5 @@ def is_compatible(old: list[str], new: list[str]) -> bool:
 
 
 if __name__ == "__main__":
-    lines = (f"{json.dumps(name)}: {json.dumps(p)}" for name, p in describe(sys.argv[1]).items())
+    lines = (f"{json.dumps(name)}: {json.dumps(p)}" for name, p in describe(documented_paths()).items())
     print("{\n" + ",\n".join(lines) + "\n}")

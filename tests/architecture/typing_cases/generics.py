@@ -4,15 +4,13 @@ from dataclasses import dataclass
 from typing import Any, assert_type
 
 import flyq
-from flyq import codecs
-from flyq.client.admin import Admin, TopicOutcome
-from flyq.client.consumer import Consumer
-from flyq.client.producer import Producer
+from flyq import Admin, Consumer, Producer, codecs
+from flyq.client.admin.topics import TopicOutcome
 from flyq.errors import UnknownTopic
 from flyq.plugins import IndexCandidate, Partitioner
 
 IMPORTED = UnknownTopic, IndexCandidate, Partitioner
-from flyq.client.producer import Prodcer  # type: ignore[attr-defined]  # noqa: E402, F401
+from flyq import Prodcer  # type: ignore[attr-defined]  # noqa: E402, F401
 
 _ = flyq.conect  # type: ignore[attr-defined]
 _ = flyq.sync.conect  # type: ignore[attr-defined]
