@@ -86,7 +86,7 @@ RETAINED_OFFSETS = (
     f" - {per_partition('flyq_partition_log_start_offset')})"
     f" or {total('cluster, topic', 'flyq_topic_retained_offsets')}"
 )
-"""The exporter and brokers before 0.7.0 report only the partitions' offsets."""
+"""The exporter reports only the partitions' offsets."""
 CONFIGURED_BROKERS = (
     f"({worst('cluster', 'flyq_cluster_brokers_configured')}"
     " or max by (cluster) (last_over_time(flyq_cluster_brokers_configured{@}[1d])))"

@@ -154,7 +154,7 @@ def jobs() -> dict[str, Schema]:
             env=mapping({"type": ["string", "boolean"]}),
         ),
         "apply": section(
-            job | {"pruneUnmanaged": BOOLEAN, "raiseFeatureLevel": BOOLEAN},
+            job | {"pruneUnmanaged": BOOLEAN},
             content=content, file=TEXT, prune=array(choice(*content["properties"])), secrets=array(NAME),
             resources=RESOURCES,
         ),

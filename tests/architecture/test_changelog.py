@@ -18,6 +18,7 @@ ENTRIES = {
     "0.8.0": 27,
     "0.9.0": 57,
     "0.10.0": 64,
+    "0.11.0": 48,
 }
 """The list items of each released section. Add a release's count when it is made, and never raise it."""
 SECTIONS = dict(

@@ -1,49 +1,43 @@
-"""A message names an old release only where one is involved, so the user of a new cluster meets none."""
+"""The manual describes the current release. Earlier ones belong in the changelog, and in a few lines on upgrades."""
 
-import ast
 import re
-from pathlib import Path
 
 import pytest
 
+from flyq.version import __version__
+from tests.compat.signatures import ROOT, user_pages
+
 pytestmark = pytest.mark.interpreted
 
-PACKAGE = Path(__file__).parents[2] / "flyq"
-RELEASE = re.compile(r"(FlyQ|[Rr]eleases?)( up to| before)? 0\.\d|0\.\d+ or (newer|later|older|earlier)")
-
-OLD_BROKER = "a broker lacks the feature"
-OLD_CLIENT = "an old client made the request, or wrote the file"
-LOW_LEVEL = "the cluster's feature level allows a rollback to the release"
-OLD_CLUSTER = "the cluster is not known to be newer than the release"
-CONDITIONS = {
-    "broker/monitoring/health.py": [OLD_BROKER],
-    "broker/services/admin/export.py": [OLD_CLIENT, OLD_CLIENT],
-    "broker/services/admin/reassignments.py": [LOW_LEVEL],
-    "cli/admin/apply/command.py": [LOW_LEVEL],
-    "client/backup/creating/create.py": [LOW_LEVEL],
-    "client/backup/restoring/opening.py": [OLD_BROKER, OLD_CLUSTER],
-    "client/backup/restoring/parked_jobs.py": [OLD_BROKER],
-    "client/backup/restoring/survey.py": [OLD_BROKER, OLD_CLIENT],
-    "client/cluster/login.py": [OLD_BROKER],
-    "client/queue/session.py": [OLD_BROKER],
-    "kafka_import/partitioners.py": [OLD_CLUSTER],
-    "model/restored_epochs.py": [OLD_CLUSTER],
-    "model/tiered_config.py": [OLD_CLUSTER],
-    "security/authn/revocation.py": [OLD_BROKER],
-}
-"""For each module, the condition under which each of its messages that names a release is shown."""
+LINE_LIMIT = 15
+# A number such as 0.5 is more often a ratio or a time, so it counts only in the phrases that name a release.
+RELEASE = re.compile(
+    r"(?<![\d.])0\.(\d+)\.0(?!\.?\d)"
+    r"|\b(?:FlyQ|[Rr]eleases?|[Bb]efore|[Aa]fter|[Ss]ince|[Uu]p to) 0\.(\d+)\b(?!\.\d| ?(?:m?s|%|seconds)\b)"
+    r"|(?<!Kafka )\b0\.(\d+) (?:or|and) (?:newer|later|older|earlier)"
+)
 
 
-def count_messages(source):
-    nodes = list(ast.walk(ast.parse(source)))
-    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
-    texts = [node.value for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
-    return sum(isinstance(text, str) and bool(RELEASE.search(text)) for text in texts)
+def names_an_earlier_release(line: str) -> bool:
+    current = int(__version__.split(".")[1])
+    return any(0 < int("".join(groups)) < current for groups in RELEASE.findall(line))
 
 
-def test_each_message_that_names_a_release_has_a_condition():
-    sources = {str(path.relative_to(PACKAGE)): path.read_text() for path in PACKAGE.rglob("*.py")}
-    counts = {name: count_messages(source) for name, source in sources.items() if RELEASE.search(source)}
-    assert {name: count for name, count in counts.items() if count} == {
-        name: len(conditions) for name, conditions in CONDITIONS.items()
-    }
+def test_few_lines_of_the_manual_name_an_earlier_release() -> None:
+    found = [
+        f"{page.relative_to(ROOT)}:{number}"
+        for page in user_pages()
+        for number, line in enumerate(page.read_text().splitlines(), 1)
+        if names_an_earlier_release(line)
+    ]
+    assert len(found) <= LINE_LIMIT, "\n".join(found)
+
+
+@pytest.mark.parametrize("line", ["Brokers of 0.11.0.", "FlyQ 0.3 drops it", "Before 0.9, none", "0.9 or later"])
+def test_earlier_releases_are_recognized(line: str) -> None:
+    assert names_an_earlier_release(line)
+
+
+@pytest.mark.parametrize("line", [f"flyq {__version__}", "10.1.0.1", "0.0.0.0", "after 0.5 s", "Kafka 0.11 or later"])
+def test_other_numbers_are_not_releases(line: str) -> None:
+    assert not names_an_earlier_release(line)
