@@ -14,7 +14,6 @@
 # DIR (default ./flyq-cluster) contains N/flyq.toml, N/data, N/broker.log, N/broker.pid, certificates, cluster.conf
 # (the allocated ports) and client.toml (for --config, with the admin password). You can remove it after `down`.
 # Set FLYQ to the flyq executable if it is neither in the repository's .venv/bin nor in PATH.
-# FLYQ_BROKER__INITIAL_FEATURE_LEVEL starts a new cluster at a lower feature level.
 set -uo pipefail
 
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd) || exit 1
@@ -47,7 +46,6 @@ find_programs() {
 clean_environment() {
     local name
     for name in $(compgen -e FLYQ_); do
-        [ "$name" = FLYQ_BROKER__INITIAL_FEATURE_LEVEL ] || unset "$name"
     done
 }
 

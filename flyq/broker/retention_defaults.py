@@ -23,7 +23,7 @@ from flyq.broker.settings import BrokerSettings
 from flyq.host.filesystem import Buffer, FileSystem
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
-from flyq.model.errors import CorruptState, FlyqError, InvalidConfig, UnsupportedVersion
+from flyq.model.errors import CorruptState, FlyqError, InvalidConfig
 from flyq.model.limits import OFFSETS_RETENTION_MS
 from flyq.model.retention_changes import RETENTION_KEYS, losses
 from flyq.model.topic_config import canonical_config, field_name
@@ -36,7 +36,6 @@ _log = logging.getLogger("flyq.broker")
 RETENTION_DEFAULTS_FILE = "retention-defaults"
 _KIND = b"FQRD"
 OFFSETS_RETENTION_FILE = "offsets-retention"
-"""A separate file, because releases up to 0.10.0 would reject another key in the first."""
 _OFFSETS_KIND = b"FQOR"
 _OFFSETS_KEY = "offsets.retention.ms"
 _TAKEN = "is not configured, and takes another broker's value"
@@ -133,14 +132,11 @@ class RetentionDefaults:
         async def ask(peer: int) -> None:
             try:
                 body, _ = await calls.call(peer, Method.DESCRIBE_RETENTION, cbor.encode([]), timeout=_CALL_SECONDS)
-                response = responses[peer] = _parse_response(body)
-                is_final = response.complete
-            except UnsupportedVersion:  # a release up to 0.4.0
-                responses[peer], is_final = _Response(False, {}, 0), True
+                responses[peer] = _parse_response(body)
             except (FlyqError, msgspec.ValidationError) as error:
                 _log.debug("broker %d did not report its retention: %s", peer, error)
                 return
-            if is_final:
+            if responses[peer].complete:
                 self._known[peer] = image.brokers[peer].incarnation
 
         await asyncio.gather(*(ask(peer) for peer in peers if peer != self._settings.broker_id))
@@ -156,8 +152,7 @@ class RetentionDefaults:
                     safest[key] = value if self._is_new and not own else _KEEP_ALL.get(key, value)
         changed = {key: value for key, value in safest.items() if value != self.values.get(key)}
         self._add(changed, _TAKEN)
-        # Releases up to 0.10.0 report no retention of offsets.
-        reported = {peer: it.offsets_retention_ms for peer, it in responses.items() if it.offsets_retention_ms}
+        reported = {peer: response.offsets_retention_ms for peer, response in responses.items()}
         known = self._peer_offsets_ms | reported
         longer = {peer: ms for peer, ms in known.items() if peer in brokers and ms > OFFSETS_RETENTION_MS}
         if longer == self._peer_offsets_ms:
@@ -206,7 +201,7 @@ class RetentionDefaults:
 
 def _parse_response(body: bytes) -> _Response:
     complete, values = msgspec.convert(cbor.decode(body), tuple[bool, dict[str, str]])
-    offsets_ms = msgspec.convert(values.get(_OFFSETS_KEY, 0), int, strict=False)
+    offsets_ms = msgspec.convert(values.get(_OFFSETS_KEY), int, strict=False)
     return _Response(complete, {key: values[key] for key in RETENTION_KEYS if key in values}, offsets_ms)
 
 

@@ -33,7 +33,6 @@ from flyq.model.errors import FlyqError, InvalidConfig, InvalidRequest, NotReady
 from flyq.model.messages.backup import Lineage
 from flyq.model.tiered_config import REMOTE_STORAGE
 from flyq.remote.checked_store import NO_STORE, CheckedStore
-from flyq.remote.eviction import STEP_BYTES
 from flyq.remote.marker import marker_error, write_marker
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
@@ -210,8 +209,7 @@ class TieredStorage:
             problem, is_low = msgspec.convert(cbor.decode(body), tuple[str, bool])
         except msgspec.ValidationError as error:
             raise InvalidRequest(f"invalid description of a remote store: {error}") from None
-        shortfall = int.from_bytes(payload, "big") or STEP_BYTES  # earlier releases send no payload
-        return _PeerStatus(problem, shortfall if is_low else 0)
+        return _PeerStatus(problem, int.from_bytes(payload, "big") if is_low else 0)
 
     async def _respond(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
         try:

@@ -45,7 +45,7 @@ tls:
   # from the cluster's own CA. It must cover *.NAME-headless.NAMESPACE.svc.cluster.local and NAME.NAMESPACE.svc.cluster.local.
   existingSecret: ""
   # Whether every volume has the key of the cluster's own CA, besides the Secret NAME-cluster. auto means false, unless
-  # FlyQ 0.3.0 created the cluster: a rollback to that release needs the key there.
+  # the volumes have had the key since the cluster was created.
   caKeyOnVolumes: auto
 
 # A second listener, with a Service for each broker, for clients outside Kubernetes.
@@ -121,9 +121,8 @@ apply:
   file: ""
   # The sections whose unlisted entries are deleted, if an earlier run listed them.
   prune: []
-  # --prune-unmanaged and --raise-feature-level; see docs/operations/apply.md.
+  # --prune-unmanaged; see docs/operations/apply.md.
   pruneUnmanaged: false
-  raiseFeatureLevel: false
   # Secrets with passwords. Each is mounted at /secrets/NAME, for use in password_file.
   secrets: []
   resources:

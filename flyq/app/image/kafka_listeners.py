@@ -106,7 +106,7 @@ def _bind_host(name: str, bound: Mapping[str, _Entry], warnings: list[str]) -> s
 
 
 def _with_bitnami_port(listeners: list[DeclaredListener], warnings: list[str]) -> list[DeclaredListener]:
-    """Bind PLAINTEXT to 9092, as Bitnami's image does by default, and also to the advertised port, as 0.6.0 did."""
+    """Bind PLAINTEXT to 9092, as Bitnami's image does by default, and also to the advertised port."""
     plaintext = next((listener for listener in listeners if listener.name == _PLAINTEXT), None)
     if plaintext is None or any(listener.port == KAFKA_PORT for listener in listeners):
         return listeners

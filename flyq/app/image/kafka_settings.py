@@ -50,7 +50,7 @@ def broker_settings(variables: KafkaVariables, warnings: list[str]) -> Iterator[
 
 
 def _offsets_retention_ms(minutes: Variable, warnings: list[str]) -> int:
-    """Release 0.6.0 ignored this variable, so it must neither shorten the retention nor stop the start."""
+    """This variable never shortens the retention, because a group whose offsets expire loses its position."""
     if NUMBER.fullmatch(minutes.value) and minutes.number() * 60_000 >= OFFSETS_RETENTION_MS:
         return min(minutes.number(), _INT_MAX) * 60_000
     warnings.append(
@@ -94,5 +94,5 @@ def _topic_value(key: str, variable: Variable, unit: int) -> str:
     number = variable.number() * unit
     if key == "retention.ms" and number == 0:
         raise variable.error("0 would delete every record at once; to keep records without a limit, write -1")
-    # Kafka refuses a size of over 32 bits, but release 0.6.0 lowered it like any other.
+    # A size of over 32 bits is lowered like any other that exceeds its limit.
     return str(min(number, _INT_MAX) if TOPIC_CONFIG_KEYS[key].kind is Kind.INT_SIZE else number)

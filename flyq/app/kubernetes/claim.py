@@ -56,8 +56,7 @@ class ClaimCheck:
 
     async def run(self, find_voters: FindVoters) -> None:
         """Return if the broker may start. Raises `NotReady` or `NotAvailable` if the caller must try again."""
-        # The chart of 0.3.0 neither passes the pod's UID nor permits reading the claim.
-        if self._pod.uid and not self._passed:
+        if not self._passed:
             with translate_os_errors("checking whether the volume was restored", self._pod.data_dir):
                 await self._check(find_voters)
         self._passed = True
@@ -71,7 +70,7 @@ class ClaimCheck:
 
     async def record(self) -> None:
         """Record the claim and this pod, if `run` was unable to."""
-        if self._pod.uid and (self._record is None or self._record.pod != self._pod.uid):
+        if self._record is None or self._record.pod != self._pod.uid:
             record = self._record or _Record(await self._api.read_claim_uid(self._pod.claim))
             await asyncio.to_thread(self._write, record.claim, record.quorum)
 

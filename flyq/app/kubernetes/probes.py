@@ -77,9 +77,7 @@ async def ask_volume(release: Release, ordinal: int) -> str | None:
 
 async def ask_voter(release: Release, ordinal: int) -> VoterReport | None:
     """Return another voter's report, or None if it gives none."""
-    status, content = await _get(release, ordinal, "/voter")
-    if status == 404 and await ask_volume(release, ordinal):
-        return VoterReport(full_member=True)  # the pod runs 0.3.0; the rejoin itself checks this assumption
+    _, content = await _get(release, ordinal, "/voter")
     return _decode(content, VoterReport)
 
 

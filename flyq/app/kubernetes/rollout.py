@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterator
 from flyq.app.kubernetes.api import Rollout
 from flyq.app.kubernetes.pod import Pod, Release, ordinal_of
 from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.model.feature_levels import RACK_VOTERS_LEVEL
 from flyq.model.racks import Racks, choose_voters
 from flyq.model.reports.survival import Layout
 from flyq.model.slow_broker import needs_demoted
@@ -105,8 +104,7 @@ def target_voters(
     if is_forming and len(first) < count:
         return voters  # wait for the first pods, so that the choice does not depend on which pod starts faster
     racks = {broker: image.brokers[broker].rack for broker in fit}
-    # During an update, a pod without a rack can be in any zone, and an older controller would undo the choice.
-    if not (all(racks.values()) and image.supports(RACK_VOTERS_LEVEL)):
+    if not all(racks.values()):  # during an update, a pod without a rack can be in any zone
         racks = {}
     best = tuple(choose_voters(racks, fit, count, keep=choose_voters(racks, first, count // 2 + 1)))
     is_valid = len(voters) == count and {*voters} <= {*fit}

@@ -22,7 +22,6 @@ from flyq.app.offline.new_cluster import check_rack, write_files
 from flyq.app.peers import read_tls_files
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import ConfigError, UnknownBroker, UsageError
-from flyq.model.feature_levels import VOTERS_LEVEL
 from flyq.model.listeners import KAFKA
 from flyq.security.tls.certificates import KeyPair, is_trusted
 from flyq.storage.datadir.directory import translate_os_errors
@@ -167,8 +166,6 @@ def _founders_and_seeds(
     if config.broker.cluster_id != cluster.cluster_id:
         raise UsageError(f"{template.path} does not belong to cluster {cluster.cluster_id}")
     for info in cluster.brokers:
-        if cluster.feature_level < VOTERS_LEVEL and info.voter != (info.broker_id in founders):
-            raise UsageError(f"{template.path} has an outdated voter list; pass a current configuration with --like")
         if (peer := info.endpoints.get("peer")) and (raft := info.endpoints.get("raft")):
             member = Member(info.broker_id, peer.host, peer.port, raft.port)
             if info.broker_id in founders:

@@ -18,7 +18,6 @@ from flyq.host.concurrency.tasks import start_loop
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import FlyqError
-from flyq.model.feature_levels import CLOCK_COMPARISON_LEVEL
 from flyq.replica.peers.calls import Method
 from flyq.security.authn.clocks import Clocks, median_bounds
 
@@ -114,7 +113,5 @@ def _brokers_to_ask(broker_id: int, image: MetadataImage) -> list[int]:
     if not image.security.users:
         return []
     return [
-        broker.broker_id
-        for broker in image.brokers.values()
-        if broker.broker_id != broker_id and not broker.fenced and broker.level >= CLOCK_COMPARISON_LEVEL
+        broker.broker_id for broker in image.brokers.values() if broker.broker_id != broker_id and not broker.fenced
     ]

@@ -37,7 +37,6 @@ from flyq.model.errors import (
     ReadOnlyFolder,
     RequestTimedOut,
     StorageFailed,
-    UnsupportedVersion,
 )
 from flyq.model.limits import MAX_COMMAND_BYTES
 from flyq.raft.interfaces import Applied, AppliedCallback, Consensus, RestoredCallback
@@ -246,10 +245,7 @@ class ClusterConsensus:
             return respond()
 
         async def forward(leader: int) -> bytes:
-            try:
-                return (await self._peers.call(leader, method, _REQUEST_BODY, timeout=LEADER_WAIT_SECONDS))[0]
-            except UnsupportedVersion:
-                raise UnsupportedVersion(f"the controller, broker {leader}, must be upgraded first") from None
+            return (await self._peers.call(leader, method, _REQUEST_BODY, timeout=LEADER_WAIT_SECONDS))[0]
 
         return await self._call_leader(
             run_locally, forward, deadline, (*_NOT_PROPOSED_ERRORS, *_UNKNOWN_OUTCOME_ERRORS)

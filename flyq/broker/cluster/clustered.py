@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Mapping, Sequence, Set
@@ -32,12 +31,11 @@ from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.broker.cluster.registrar import BrokerRegistrar
 from flyq.broker.cluster.slow_broker_monitor import SlowBrokerMonitor
 from flyq.broker.cluster.voter_check import VoterCheck
-from flyq.host.concurrency.tasks import start_loop
 from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
 from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError, NotAvailable
-from flyq.model.feature_levels import BASE_LEVEL, VOTERS_LEVEL
+from flyq.model.feature_levels import BASE_LEVEL
 from flyq.net.peer.transport import Refusal, Transport
 from flyq.raft.interfaces import Applied
 from flyq.raft.journal_format import RESTORE_ADVICE
@@ -63,7 +61,6 @@ PROPOSAL_SECONDS = 5.0
 
 FIRST_HEARTBEAT_SECONDS = 2.0
 """How long startup waits for the first heartbeat response."""
-_REJOIN_SECONDS = 1.0
 
 _AUTHENTICATION_FAILURES = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
 
@@ -154,7 +151,6 @@ class ClusterControlPlane(ControlPlane):
         )
         self._dispatcher = PeerDispatcher(self._peer_refused)
         self._describe_quorum = raft.handle_describe_quorum
-        self._rejoin_task: asyncio.Task[None] | None = None
         self._lease: Lease | None = None
         self._registrar: BrokerRegistrar | None = None
         self._joined = self._started = False
@@ -204,7 +200,6 @@ class ClusterControlPlane(ControlPlane):
         self._membership.start()
         self._metadata_check.start()
         self._addresses.start()
-        self._rejoin_task = start_loop("flyq-rejoin", self._request_rejoin_entries)
 
     def _serve_calls(self, control: PeerDispatcher) -> None:
         self.serve(Method.HEARTBEAT, self._handle_heartbeat)
@@ -242,14 +237,6 @@ class ClusterControlPlane(ControlPlane):
             return False
         status = self._node.status()
         return not (status.full_member or status.last_index)
-
-    async def _request_rejoin_entries(self) -> None:
-        """A rejoin ends with a new entry (V7), which a leader of a release up to 0.3.0 does not append by itself."""
-        while self.machine.image.feature_level < VOTERS_LEVEL:
-            await asyncio.sleep(_REJOIN_SECONDS)
-            if self._node.leader() is not None and not self._node.status().full_member:
-                with contextlib.suppress(FlyqError):
-                    await self._consensus.barrier(asyncio.get_running_loop().time() + PROPOSAL_SECONDS)
 
     def attach(self, partitions: PartitionManager) -> None:
         super().attach(partitions)
@@ -302,11 +289,7 @@ class ClusterControlPlane(ControlPlane):
 
     def _metadata_changed(self, before: MetadataImage, after: MetadataImage, _: object) -> None:
         self._slow_brokers.metadata_changed()
-        if (
-            before.roster is not after.roster
-            or before.brokers != after.brokers
-            or before.feature_level != after.feature_level
-        ):
+        if before.roster is not after.roster or before.brokers != after.brokers:
             try:
                 self._update_peers(after)
             except FlyqError as error:
@@ -459,9 +442,6 @@ class ClusterControlPlane(ControlPlane):
             )
 
     async def stop(self) -> None:
-        if self._rejoin_task is not None:
-            self._rejoin_task.cancel()
-            await asyncio.gather(self._rejoin_task, return_exceptions=True)
         await self._growth.stop()
         await self._addresses.stop()
         await self._slow_brokers.stop()

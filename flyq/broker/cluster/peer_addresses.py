@@ -20,7 +20,6 @@ from flyq.metadata.commands.commands import BrokerId, RegisterBroker, decode_com
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import FlyqError
-from flyq.model.feature_levels import VOTERS_LEVEL
 from flyq.model.limits import MAX_BROKERS
 from flyq.net.peer.round_trips import LinkState
 from flyq.net.peer.tls import Address
@@ -68,10 +67,6 @@ class PeerAddresses:
         for name, transport in self._transports.items():
             for peer in {*self._founders, *image.roster.added} - image.roster.removed - {own_id}:
                 broker = image.brokers.get(peer)
-                # An observer of an older release refuses the Raft connections of other observers.
-                outdated = image.feature_level < VOTERS_LEVEL and (broker is None or broker.level < VOTERS_LEVEL)
-                if name == "raft" and outdated and {own_id, peer}.isdisjoint(self._founders):
-                    continue
                 endpoint = broker.endpoints.get(name) if broker else None
                 transport.set_peer(peer, Address(endpoint.host, endpoint.port) if endpoint else None)
             for peer in image.roster.removed:
@@ -86,10 +81,9 @@ class PeerAddresses:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
-        """Handle DESCRIBE_PEERS. Below `VOTERS_LEVEL`, the founders are the voters, and the caller knows them."""
+        """Handle DESCRIBE_PEERS."""
         image = self._image()
-        brokers = image.brokers.values() if image.feature_level >= VOTERS_LEVEL else ()
-        return cbor.encode([image.index, [list(row) for row in self._rows(brokers)]]), ()
+        return cbor.encode([image.index, [list(row) for row in self._rows(image.brokers.values())]]), ()
 
     async def _run(self) -> None:
         while True:

@@ -100,7 +100,7 @@ async def _skip_producer_ids(logs: LogManager, broker_id: int, consensus: Consen
 
 async def _adopt_epochs(logs: LogManager, broker_id: int, consensus: Consensus, image: MetadataImage) -> None:
     """If this broker was recovered too, its sole replicas can be thousands of epochs ahead, and would stay offline."""
-    if image.feature_level < VOTERS_LEVEL:
+    if image.feature_level < VOTERS_LEVEL:  # this runs before the level is raised
         return
     ahead = [
         PartitionAtEpoch(state.topic_id, state.partition, log.leader_epochs.latest)

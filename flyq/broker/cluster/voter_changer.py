@@ -8,11 +8,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from flyq.broker.cluster.voter_plan import check_brokers, plan_steps
-from flyq.metadata.commands.commands import Command, encode_command
-from flyq.metadata.controller.levels import level_command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import NotAvailable, NotLeader, NotReady, RequestTimedOut
-from flyq.model.feature_levels import VOTERS_LEVEL
 from flyq.model.messages.cluster import AlterVotersRequest, AlterVotersResponse, VoterStep
 
 if TYPE_CHECKING:
@@ -59,9 +56,6 @@ class VoterChanger:
                 steps = self._plan(target)
                 if request.validate_only or not steps:
                     return AlterVotersResponse(before, sorted(target), done + steps)
-                if raise_level := level_command(self._image(), VOTERS_LEVEL):  # `_plan` has refused older brokers
-                    await commit(node, raise_level)
-                    continue
                 await self._apply(steps[0])
             except NotAvailable as error:
                 if loop.time() - progress_at > min(_CATCH_UP_SECONDS, request.timeout_ms / 2000):
@@ -87,8 +81,3 @@ class VoterChanger:
         voters = sorted(set(self._node.voters) ^ {step.broker_id})
         await self._node.change_voters(voters)
         _log.info("the voters are now %s", voters, extra={"fields": {"event": "voters_changed"}})
-
-
-async def commit(node: ClusterNode, command: Command) -> None:
-    """Commit a command on the Raft leader. Raises `FlyqError`, also if the metadata rejects the command."""
-    (await node.propose(encode_command(command))).result.reply.unwrap()

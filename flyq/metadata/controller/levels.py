@@ -1,4 +1,4 @@
-"""Builds the command that raises the feature level, and tries other commands as if it had been applied (M9)."""
+"""Chooses the feature level to activate, and tries commands without applying them (M9)."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ from flyq.model.feature_levels import BASE_LEVEL, HIGHEST_LEVEL
 
 
 class DryRun(NamedTuple):
-    """The result that a command would return, and whether it would change the metadata."""
+    """The result that a command would return."""
 
     result: dict[str, Any]
-    changes: bool
 
 
 def next_level(image: MetadataImage) -> int | None:
@@ -41,9 +40,8 @@ def at_level(image: MetadataImage, level: int) -> MetadataImage:
     return replay_all(image, image.index + 1, records)
 
 
-def try_command(image: MetadataImage, command: Command, level: int = 1) -> DryRun:
-    """Evaluate a command as if the cluster had reached `level`. Raises the `FlyqError` that would refuse it."""
-    image = at_level(image, level)
+def try_command(image: MetadataImage, command: Command) -> DryRun:
+    """Return the result that a command would have. Raises the `FlyqError` that would refuse it."""
     encode_command(command)
-    records, reply = handle(image, image.index + 1, command)
-    return DryRun(reply.unwrap(), bool(records))
+    _, reply = handle(image, image.index + 1, command)
+    return DryRun(reply.unwrap())

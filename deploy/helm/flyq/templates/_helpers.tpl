@@ -19,8 +19,8 @@ string in YAML. A name that has to be changed for that gets a hash, so that rele
 {{- end }}
 
 {{/*
-What `lookup` finds of an existing cluster, as JSON: its founding and its current number of voters, and whether its
-StatefulSet is from release 0.3.0. The Secret outlives an uninstall.
+What `lookup` finds of an existing cluster, as JSON: its founding and its current number of voters. The Secret
+outlives an uninstall.
 */}}
 {{- define "flyq.installed" -}}
 {{- $found := dict -}}
@@ -28,7 +28,7 @@ StatefulSet is from release 0.3.0. The Secret outlives an uninstall.
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
 {{- $founders := dig "spec" "selector" "matchLabels" "flyq/voters" "" . -}}
 {{- $wanted := dig "metadata" "annotations" "flyq/wanted-voters" "" . -}}
-{{- $found = dict "founders" $founders "voters" ($wanted | default $founders) "running" true "old" (not $wanted) -}}
+{{- $found = dict "founders" $founders "voters" ($wanted | default $founders) "running" true -}}
 {{- else }}{{ with lookup "v1" "Secret" .Release.Namespace (printf "%s-cluster" $name) -}}
 {{- $cluster := dig "data" "cluster.json" "" . | b64dec | fromJson -}}
 {{- $found = dict "founders" $cluster.voters "voters" ($cluster.current_voters | default list | len | default $cluster.voters) -}}

@@ -73,9 +73,6 @@ spec:
             {{- if .pruneUnmanaged }}
             - --prune-unmanaged
             {{- end }}
-            {{- if .raiseFeatureLevel }}
-            - --raise-feature-level
-            {{- end }}
           env:
             {{- include "flyq.jobEnv" $ | nindent 12 }}
             {{- include "flyq.extra" (list "extraEnv" $.Values .) | indent 12 }}

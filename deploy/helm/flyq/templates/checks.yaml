@@ -18,10 +18,6 @@
 {{- if and (lt $voters $current) (not $.Values.voters) -}}
 {{- fail (printf "this cluster has %d voter(s). To keep them, set voters=%d and at least as many replicas. To reduce them, make sure that no topic has more than %d replica(s), and set voters=%d" $current $current $replicas $voters) -}}
 {{- end -}}
-{{- /* A StatefulSet updates its pods only after scaling, and pods of 0.3.0 can neither join one broker nor give up a vote. */ -}}
-{{- if and $installed.old (or (lt $voters $current) (and (eq $current 1) (gt $voters 1))) -}}
-{{- fail (printf "FlyQ 0.3.0 cannot change its voters: first upgrade the chart and the image with --wait and unchanged replicas and voters, then again with replicas=%d,voters=%d" $replicas $voters) -}}
-{{- end -}}
 {{- else -}}
 {{- /* Without `lookup`, only initialVoters lets the number change, and the current one is unknown. */ -}}
 {{- if and .Values.initialVoters (not .Values.voters) -}}
