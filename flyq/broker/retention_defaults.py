@@ -201,7 +201,7 @@ class RetentionDefaults:
 
 def _parse_response(body: bytes) -> _Response:
     complete, values = msgspec.convert(cbor.decode(body), tuple[bool, dict[str, str]])
-    offsets_ms = msgspec.convert(values.get(_OFFSETS_KEY), int, strict=False)
+    offsets_ms = msgspec.convert(values.get(_OFFSETS_KEY, 0), int, strict=False)
     return _Response(complete, {key: values[key] for key in RETENTION_KEYS if key in values}, offsets_ms)
 
 

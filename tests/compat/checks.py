@@ -21,6 +21,10 @@ async def dump(client: Version, cluster: ProcessCluster) -> dict[str, Any]:
     return state
 
 
+async def feature_level(cluster: ProcessCluster) -> int:
+    return (await (await cluster.client()).admin.describe_cluster()).feature_level
+
+
 async def assert_healthy(cluster: ProcessCluster) -> None:
     admin = (await cluster.client()).admin
 

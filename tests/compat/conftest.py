@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.compat.versions import RELEASES, Version, shared_release
+from tests.compat.versions import PREVIOUS, RELEASES, Version, shared_release
 from tests.support.plugins.once import BuildOnce
 
 
@@ -15,5 +15,13 @@ def extract(build_once: BuildOnce) -> Callable[[str], Version]:
 
 
 @pytest.fixture(params=RELEASES)
-def release(request: pytest.FixtureRequest, extract: Callable[[str], Version]) -> Version:
+def release(request: pytest.FixtureRequest, extract: Callable[[str], Version], monkeypatch) -> Version:
+    """Each release in turn. The test's own clients, but no other process, may connect to its brokers to store data."""
+    monkeypatch.setattr("flyq.net.client.is_too_old", lambda version: False)
     return extract(request.param)
+
+
+@pytest.fixture
+def previous(extract: Callable[[str], Version]) -> Version:
+    """The only release whose brokers and clients run beside those of the working tree."""
+    return extract(PREVIOUS)

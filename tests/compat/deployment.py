@@ -13,8 +13,11 @@ from flyq.app.config import load_settings
 from flyq.host.ports import free_ports
 from flyq.security.tls.port_tls import client_tls
 from tests.compat.fork_servers import start_server
-from tests.compat.versions import CURRENT, DESCRIPTION_RELEASES, Version
-from tests.support.clusters.cluster import AT_LOWEST_LEVEL, Node, ProcessCluster
+from tests.compat.versions import CURRENT, Version
+from tests.support.clusters.cluster import Node, ProcessCluster
+
+INITIAL_LEVEL_RELEASES = ("0.10.0", "0.11.0")
+"""The releases with the setting `broker.initial_feature_level`."""
 
 
 async def launch(version: Version, *nodes: Node, **settings: str) -> None:
@@ -62,7 +65,7 @@ async def deploy(
 ) -> AsyncIterator[ProcessCluster]:
     """Run a `standalone` broker or a secured `cluster` of three. `version` writes all data and certificates.
 
-    With `at_lowest_level`, every version starts at the lowest feature level, as releases up to 0.9.0 always do.
+    With `at_lowest_level`, a release starts at the lowest feature level, as those up to 0.9.0 always do.
     """
     start_server(CURRENT.root, CURRENT.environment())  # Waiting for it later would block the clients of the test.
     cluster = ProcessCluster(directory, 1 if kind == "standalone" else 3, shim=False)
@@ -74,8 +77,9 @@ async def deploy(
         await _initialize(version, cluster)
     if kafka:
         enable_kafka(cluster, *cluster.nodes.values())
-    starts_at_highest_level = version == CURRENT or version.name in DESCRIPTION_RELEASES
-    settings = AT_LOWEST_LEVEL if at_lowest_level and starts_at_highest_level else {}
+    settings = {}
+    if at_lowest_level and version.name in INITIAL_LEVEL_RELEASES:
+        settings["FLYQ_BROKER__INITIAL_FEATURE_LEVEL"] = "1"
     try:
         await start(version, *cluster.nodes.values(), **settings)
         yield cluster

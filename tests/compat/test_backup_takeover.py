@@ -1,11 +1,13 @@
-"""Release 0.4.0 and the working tree agree on which cluster owns a backup location."""
+"""The working tree finds the owner of a backup location that 0.4.0 wrote, which marked no backup as unconfirmed."""
 
 from pathlib import Path
 
 import pytest
 
-from tests.compat.versions import Version, on_releases
-from tests.support.backup.backups import broker, contents, produce
+import flyq
+from tests.compat.deployment import deploy, replace
+from tests.compat.versions import CURRENT, Version, on_releases
+from tests.support.backup.backups import contents, produce
 
 pytestmark = pytest.mark.slow
 
@@ -17,18 +19,24 @@ async def test_a_rehearsal_across_versions(release: Version, tmp_path: Path) -> 
     async def back_up_with_release(client) -> None:
         await release.run("flyq", "admin", "backup", "create", path, "-b", client.address)
 
-    async with broker(tmp_path / "live") as live, broker(tmp_path / "rehearsal") as rehearsal:
+    async with (
+        deploy(release, tmp_path / "live", "standalone") as live_broker,
+        deploy(release, tmp_path / "rehearsal", "standalone") as rehearsal_broker,
+        flyq.connect(live_broker.bootstrap) as live,
+        flyq.connect(rehearsal_broker.bootstrap) as rehearsal,
+    ):
         await live.admin.create_topics(["orders"])
         await produce(live, "ab")
-        await live.admin.create_backup(path)
         await back_up_with_release(live)
-        await rehearsal.admin.restore_backup(path)
+        await release.run("flyq", "admin", "backup", "restore", path, "--yes", "-b", rehearsal.address)
         await produce(rehearsal, "x")
         await back_up_with_release(rehearsal)
+        for cluster in (live_broker, rehearsal_broker):
+            await replace(cluster, CURRENT, cluster.nodes[1])
         await rehearsal.admin.create_backup(path, keep=1)
-        # The backup that the release made of the rehearsal is protected, as after any upgrade.
-        assert [backup.unconfirmed for backup in await live.admin.list_backups(path)] == [True, True, False, False]
+        assert [backup.unconfirmed for backup in await live.admin.list_backups(path)] == [True, True, False]
+
         await produce(live, "c")
-        await back_up_with_release(live)
+        await live.admin.create_backup(path)
         await live.admin.restore_backup(path, ["orders"], rename={"orders": "restored"})
         assert [record.key for record in (await contents(live, "restored"))[2]] == [b"a", b"b", b"c"]

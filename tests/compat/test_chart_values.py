@@ -1,4 +1,4 @@
-"""Every value of a released Helm chart is still accepted, and has the same effect."""
+"""The previous chart's values are still accepted with the same effect, and every chart's volumes can be upgraded."""
 
 from __future__ import annotations
 
@@ -16,19 +16,14 @@ from flyq.app.kubernetes.pod import read_pod
 from flyq.app.kubernetes.run_files import user_settings
 from tests.compat.versions import (
     CURRENT,
-    DESCRIPTION_RELEASES,
-    JOURNAL_RELEASES,
-    OAUTH_RELEASES,
-    STANDBY_RELEASES,
     TRANSACTION_RELEASES,
-    VOTER_RELEASES,
     Version,
     on_releases,
 )
 from tests.support.commands import CHECKOUT
 from tests.support.deployment.chart import PROVIDER, render, template
 
-pytestmark = [pytest.mark.slow, on_releases(*TRANSACTION_RELEASES)]
+pytestmark = pytest.mark.slow
 
 RESOURCES = {"requests": {"cpu": "2", "memory": "3Gi"}, "limits": {"memory": "4Gi"}}
 ZONE = {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a"]}]}
@@ -94,7 +89,7 @@ EXTRAS = {
     "extraVolumeMounts": [{"name": "extra", "mountPath": "/extra"}],
 }
 JOB = {key: {"job": key} for key in ("labels", "annotations", "podLabels", "podAnnotations")}
-ADDED_IN_0_4: dict[str, Any] = EXTRAS | {
+FURTHER: dict[str, Any] = EXTRAS | {
     "initialVoters": 3,
     "rackNodeLabel": "rack",
     "dnsCacheSeconds": 5,
@@ -112,27 +107,26 @@ ADDED_IN_0_4: dict[str, Any] = EXTRAS | {
         "startingDeadlineSeconds": 30,
         "restoreArgs": ["--replace"],
     },
-    "apply": {**CHANGED["apply"], **JOB, "pruneUnmanaged": True, "raiseFeatureLevel": True},
+    "apply": {**CHANGED["apply"], **JOB, "pruneUnmanaged": True},
 }
-ADDED_IN_0_5: dict[str, Any] = {"config": {"storage": {"journal_bytes": 0}}}
-ADDED_IN_0_7: dict[str, Any] = {
+SETTINGS: dict[str, Any] = {
+    "serviceAccountAnnotations": {"role": "tiered"},
     "config": {
+        "storage": {"journal_bytes": 0},
         "limits": {"offsets_retention_ms": "30d"},
         "oauth": {
             "pods": PROVIDER | {"service_accounts": True},
             "sso": PROVIDER | {"issuer": "https://sso.test", "jwks_url": "https://sso.test/keys"},
         },
-    }
+    },
 }
-ADDED_IN_0_8: dict[str, Any] = {
+STANDBY: dict[str, Any] = {
     "fullnameOverride": "queue",
     "config": {"broker": {"follower_reads": True}, "oauth": {"sso": PROVIDER | {"allow_unverified_email": True}}},
     "backup": CHANGED["backup"] | {"standbySchedule": "*/5 * * * *"},
 }
-ADDED_IN_0_10: dict[str, Any] = {
-    "config": {"broker": {"initial_feature_level": 12}},
-    "serviceAccountAnnotations": {"role": "tiered"},
-}
+REMOVED = [".apply.raiseFeatureLevel", ".config.broker.initial_feature_level"]
+"""The changelog has an upgrade step for each."""
 TYPE_OF_KEYWORD = {"items": "array", "maxLength": "string"}
 
 
@@ -177,24 +171,24 @@ def is_as_wide(keyword: str, old: Any, new: Any) -> bool:
     return old == new
 
 
-def test_the_schema_accepts_all_released_values(release: Version) -> None:
-    assert not list(restrictions(schema(release), schema(CURRENT)))
+def test_the_schema_accepts_all_released_values(previous: Version) -> None:
+    assert sorted(restrictions(schema(previous), schema(CURRENT))) == REMOVED
 
 
-def test_a_stricter_schema_is_detected(release: Version) -> None:
-    stricter = schema(release)
+def test_a_stricter_schema_is_detected(previous: Version) -> None:
+    stricter = schema(previous)
     values = stricter["properties"]
     del values["config"]["properties"]["log"]["properties"]["flush_ms"]
     values["replicas"]["maximum"] -= 1
     values["voters"]["enum"].pop()
     values["tolerations"]["items"]["required"] = ["key"]
-    assert sorted(restrictions(schema(release), stricter)) == [
+    assert sorted(restrictions(schema(previous), stricter)) == [
         ".config.log.flush_ms",
         ".replicas: maximum",
         ".tolerations.*: required",
         ".voters: enum",
     ]
-    assert not list(restrictions(stricter, schema(release)))
+    assert not list(restrictions(stricter, schema(previous)))
 
 
 def contains(new: Any, old: Any) -> bool:
@@ -210,26 +204,18 @@ def contains(new: Any, old: Any) -> bool:
 
 @pytest.mark.privileged
 @pytest.mark.parametrize(
-    "values", [{}, {"replicas": 1}, CHANGED, ALTERNATIVES], ids=["default", "single", "changed", "alternatives"]
+    "values",
+    [{}, {"replicas": 1}, CHANGED, ALTERNATIVES, CHANGED | FURTHER, SETTINGS, STANDBY],
+    ids=["default", "single", "changed", "alternatives", "further", "settings", "standby"],
 )
-def test_released_values_render_the_same_objects(release: Version, values: dict[str, Any]) -> None:
-    assert_same_objects(release, values)
-    if values is CHANGED and release.name in VOTER_RELEASES:
-        assert_same_objects(release, CHANGED | ADDED_IN_0_4)
-    if values is ALTERNATIVES and release.name in JOURNAL_RELEASES:
-        assert_same_objects(release, ADDED_IN_0_5)
-    if values is ALTERNATIVES and release.name in OAUTH_RELEASES:
-        assert_same_objects(release, ADDED_IN_0_7)
-    if values is ALTERNATIVES and release.name in STANDBY_RELEASES:
-        assert_same_objects(release, ADDED_IN_0_8)
-    if values is ALTERNATIVES and release.name in DESCRIPTION_RELEASES:
-        assert_same_objects(release, ADDED_IN_0_10)
+def test_released_values_render_the_same_objects(previous: Version, values: dict[str, Any]) -> None:
+    assert_same_objects(previous, values)
 
 
-def assert_same_objects(release: Version, values: dict[str, Any]) -> None:
-    old = render({"image": {"tag": CURRENT.name}} | values, chart=chart(release))
+def assert_same_objects(previous: Version, values: dict[str, Any]) -> None:
+    old = render({"image": {"tag": CURRENT.name}} | values, chart=chart(previous))
     new = render(values)
-    assert new.keys() == old.keys() | ({"CronJob/queue-restore"} if "backup" in values else set())
+    assert new.keys() == old.keys()
     for name, found in old.items():
         if found["kind"] == "PrometheusRule":  # the alerts follow the code, not the values
             del found["spec"]
@@ -241,15 +227,15 @@ def assert_same_objects(release: Version, values: dict[str, Any]) -> None:
 
 @pytest.mark.heavy
 @pytest.mark.privileged
-def test_the_compared_values_include_every_released_value(release: Version) -> None:
+def test_the_compared_values_include_every_released_value(previous: Version) -> None:
     """Each key of the release's values.yaml must affect one of the compared renderings."""
-    released = schema(release)
-    outputs = [(values, template(values, chart=chart(release)).stdout) for values in (CHANGED, ALTERNATIVES)]
+    released = schema(previous)
+    outputs = [(values, template(values, chart=chart(previous)).stdout) for values in (CHANGED, ALTERNATIVES)]
 
     def has_effect(values: dict[str, Any], output: str, section: str, key: str | None) -> bool:
         without = copy.deepcopy(values)
         removed = without.get(section, {}).pop(key, None) if key else without.pop(section, None)
-        return removed is not None and template(without, chart=chart(release)).stdout != output
+        return removed is not None and template(without, chart=chart(previous)).stdout != output
 
     for section in released["required"]:
         for key in released["properties"][section].get("required", [None]):
@@ -257,8 +243,8 @@ def test_the_compared_values_include_every_released_value(release: Version) -> N
 
 
 @pytest.mark.privileged
-def test_the_current_image_reads_the_settings_of_the_released_chart(release: Version) -> None:
-    [container] = render(CHANGED, chart=chart(release))["StatefulSet/queue"]["spec"]["template"]["spec"]["containers"]
+def test_the_current_image_reads_the_settings_of_the_released_chart(previous: Version) -> None:
+    [container] = render(CHANGED, chart=chart(previous))["StatefulSet/queue"]["spec"]["template"]["spec"]["containers"]
     env = {variable["name"]: variable.get("value", "") for variable in container["env"]}
     pod = read_pod(env | {"POD_NAME": "queue-4"})
     assert pod.release.host_of(4) == "queue-4.queue-headless.data.svc.example.test" and pod.is_founder
@@ -266,12 +252,13 @@ def test_the_current_image_reads_the_settings_of_the_released_chart(release: Ver
 
 
 @pytest.mark.privileged
-def test_an_upgrade_that_reuses_the_released_defaults_gets_the_new_ones(release: Version, tmp_path: Path) -> None:
+def test_an_upgrade_that_reuses_the_released_defaults_gets_the_new_ones(previous: Version, tmp_path: Path) -> None:
     reusing = shutil.copytree(chart(CURRENT), tmp_path / "flyq")
-    shutil.copy(f"{chart(release)}/values.yaml", reusing)
+    shutil.copy(f"{chart(previous)}/values.yaml", reusing)
     assert render(CHANGED, chart=str(reusing)) == render(CHANGED)
 
 
+@on_releases(*TRANSACTION_RELEASES)
 @pytest.mark.privileged
 @pytest.mark.parametrize(("installed", "wanted"), [(1, 3), (5, 3)])
 def test_the_voters_change_after_an_upgrade(release: Version, tmp_path: Path, installed: int, wanted: int) -> None:
@@ -289,8 +276,6 @@ def test_the_voters_change_after_an_upgrade(release: Version, tmp_path: Path, in
         return live["spec"]
 
     old = install(installed, chart(release))
-    if release.name not in VOTER_RELEASES:
-        assert "first upgrade the chart" in template({"replicas": wanted, "voters": wanted}, chart=upgrading).stderr
     upgraded = install(installed, upgrading)
     assert upgraded["selector"] == old["selector"]
     assert install(wanted, upgrading) == upgraded | {"replicas": wanted}

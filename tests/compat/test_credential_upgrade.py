@@ -12,7 +12,7 @@ import pytest
 from flyq.app.offline.new_cluster import encode_toml
 from flyq.model.security import Acl, Operation, ResourceKind
 from tests.compat.checks import assert_healthy, wait_for_progress
-from tests.compat.deployment import deploy, start
+from tests.compat.deployment import deploy, replace, start
 from tests.compat.piped_process import PipedProcess
 from tests.compat.versions import CURRENT, TIMEOUT, Version, on_releases
 from tests.support.clusters.cluster import Node, ProcessCluster
@@ -63,7 +63,8 @@ async def restart_in_turn(cluster: ProcessCluster, *writers: PipedProcess) -> No
 
 @pytest.mark.heavy
 @on_releases("0.6.0")
-async def test_rolling_upgrade_and_enabling_oauth(release: Version, tmp_path: Path) -> None:
+async def test_rolling_upgrade_and_enabling_oauth(release: Version, previous: Version, tmp_path: Path) -> None:
+    """The certificates and users are those of a release that dated certificates differently."""
     async with deploy(release, tmp_path, "cluster") as cluster, contextlib.AsyncExitStack() as stack:
         await cluster.stop()
         for node in cluster.nodes.values():
@@ -75,9 +76,11 @@ async def test_rolling_upgrade_and_enabling_oauth(release: Version, tmp_path: Pa
         await create_user(cluster, "shop")
         await create_user(cluster, "billing", PASSWORD)
         await create_user(cluster, "reports")
+        await (await cluster.client()).admin.create_topics(["orders"])  # `replace` waits for its replicas
+        await replace(cluster, previous, *cluster.nodes.values())
         writers = [
-            await stack.enter_async_context(writer(release, cluster, "billing", user="billing", password=PASSWORD)),
-            await stack.enter_async_context(writer(release, cluster, "shop", certificate="shop.pem", key="shop.key")),
+            await stack.enter_async_context(writer(previous, cluster, "billing", user="billing", password=PASSWORD)),
+            await stack.enter_async_context(writer(previous, cluster, "shop", certificate="shop.pem", key="shop.key")),
         ]
         await wait_for_progress(*writers)
         await restart_in_turn(cluster, *writers)

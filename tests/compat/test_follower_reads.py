@@ -1,4 +1,4 @@
-"""Readers in every rack during a rolling upgrade from the last release without follower reads, and back (C4)."""
+"""Readers in every rack during a rolling upgrade from the previous release, and back (C4)."""
 
 from __future__ import annotations
 
@@ -7,15 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.compat.deployment import replace, start
-from tests.compat.versions import Version, on_releases
+from tests.compat.versions import Version
 from tests.support.clusters.cluster import Node, ProcessCluster
 from tests.support.clusters.racks import rack_of, sent_bytes, with_follower_reads
 from tests.support.clusters.traffic import Traffic
 
 
 @pytest.mark.slow
-@on_releases("0.7.0")
-async def test_rack_readers_survive_an_upgrade_and_a_rollback(release: Version, tmp_path: Path, monkeypatch) -> None:
+async def test_rack_readers_survive_an_upgrade_and_a_rollback(previous: Version, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("flyq.client.consumer.redirects.FALLBACK_SECONDS", 0.5)
     cluster = with_follower_reads(ProcessCluster(tmp_path / "cluster", shim=False))
     nodes = list(cluster.nodes.values())
@@ -27,7 +26,7 @@ async def test_rack_readers_survive_an_upgrade_and_a_rollback(release: Version, 
         return any([await sent_bytes(node) for node in upgraded])
 
     try:
-        await start(release, *nodes)
+        await start(previous, *nodes)
         await cluster.until(cluster._know_each_other, "every broker knows of every other")
         async with Traffic(cluster, senders=1, rate=5, replicas=3) as traffic:
             for node in nodes:
@@ -36,7 +35,7 @@ async def test_rack_readers_survive_an_upgrade_and_a_rollback(release: Version, 
                 await traffic.acknowledged(2)
                 await traffic.caught_up()
             await cluster.until(lambda: any_follower_serves(nodes), "a follower serves")
-            await replace(cluster, release, nodes[-1])
+            await replace(cluster, previous, nodes[-1])
             await traffic.acknowledged(2)
             await traffic.verify()
     finally:

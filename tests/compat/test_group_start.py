@@ -11,7 +11,7 @@ from flyq.model.errors import NotAvailable, UnknownPartition
 from flyq.model.messages.core import ListOffsetsResponse, OffsetResult, error_fields
 from flyq.protocol import apis
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, TIMEOUT, Version, on_releases
+from tests.compat.versions import CURRENT, TIMEOUT, Version
 from tests.support.clusters.cluster import ProcessCluster
 
 pytestmark = pytest.mark.slow
@@ -31,9 +31,8 @@ async def write_then_read(cluster: ProcessCluster, partitions: int, value: bytes
         assert [(await consumer.getone()).value for _ in range(partitions)] == [value] * partitions
 
 
-@on_releases("0.1.0")
-async def test_start_offsets_across_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
-    async with deploy(release, tmp_path, "cluster") as cluster, asyncio.timeout(TIMEOUT):
+async def test_start_offsets_across_a_rolling_upgrade(previous: Version, tmp_path: Path) -> None:
+    async with deploy(previous, tmp_path, "cluster", at_lowest_level=True) as cluster, asyncio.timeout(TIMEOUT):
         client = await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": 1}})
         for partitions, node in enumerate(cluster.nodes.values(), 2):
@@ -51,9 +50,9 @@ async def test_start_offsets_across_a_rolling_upgrade(release: Version, tmp_path
 class LaggingBrokers:
     """Replaces `Cluster.request`. A broker responds with the `stale` metadata until it has served a read barrier."""
 
-    def __init__(self, stale, leader_lags, has_coordinator):
+    def __init__(self, stale, leader_lags):
         self._request, self._stale, self._current = Cluster.request, stale, set()
-        self._leader_lags, self._has_coordinator = leader_lags, has_coordinator
+        self._leader_lags = leader_lags
 
     async def request(self, cluster, connection, api, message, response, **options):
         if api is apis.METADATA and self._stale and connection.hello.broker_id not in self._current:
@@ -62,7 +61,7 @@ class LaggingBrokers:
             self._leader_lags = False
             unknown = OffsetResult(**error_fields(UnknownPartition()))
             return ListOffsetsResponse([unknown] * len(message.partitions)), b""
-        if api is apis.FIND_COORDINATOR and not self._has_coordinator:
+        if api is apis.FIND_COORDINATOR:  # otherwise the member could store the start offset later
             raise NotAvailable
         result = await self._request(cluster, connection, api, message, response, **options)
         if api is apis.OFFSET_FETCH:
@@ -70,14 +69,14 @@ class LaggingBrokers:
         return result
 
 
-async def subscribe_on_lagging_brokers(cluster: ProcessCluster, topic: str, has_coordinator: bool) -> list[int]:
+async def subscribe_on_lagging_brokers(cluster: ProcessCluster, topic: str) -> list[int]:
     """Return the partitions in which a new group skips a record that is written after it has subscribed."""
     async with connect(cluster) as client:
         await client.admin.create_topics({topic: {"num_partitions": 1}})
         views = [await node.metadata(TIMEOUT) for node in cluster.nodes.values()]
         stale = max(filter(None, views), key=lambda view: view.index)
         await client.admin.create_partitions(topic, 2)
-    brokers = LaggingBrokers(stale if topic == "metadata" else None, topic == "leader", has_coordinator)
+    brokers = LaggingBrokers(stale if topic == "metadata" else None, topic == "leader")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Cluster, "request", lambda *args, **options: brokers.request(*args, **options))
         async with connect(cluster, close_timeout_ms=1_000) as client:
@@ -93,10 +92,7 @@ async def subscribe_on_lagging_brokers(cluster: ProcessCluster, topic: str, has_
                 return [tp.partition for tp in partitions if await consumer.position(tp)]
 
 
-@on_releases("0.1.0")
-@pytest.mark.parametrize("is_old", [True, False], ids=["old", "current"])
-async def test_start_offsets_cover_a_partition_that_a_broker_does_not_know_yet(release, is_old, tmp_path):
-    async with deploy(release if is_old else CURRENT, tmp_path, "cluster") as cluster, asyncio.timeout(TIMEOUT):
-        # Current brokers would also accept a start offset from the member that is assigned the partition.
-        skipped = {lag: await subscribe_on_lagging_brokers(cluster, lag, is_old) for lag in ("metadata", "leader")}
+async def test_start_offsets_cover_a_partition_that_a_broker_does_not_know_yet(tmp_path):
+    async with deploy(CURRENT, tmp_path, "cluster") as cluster, asyncio.timeout(TIMEOUT):
+        skipped = {lag: await subscribe_on_lagging_brokers(cluster, lag) for lag in ("metadata", "leader")}
         assert skipped == {"metadata": [], "leader": []}

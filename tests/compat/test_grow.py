@@ -8,10 +8,9 @@ from pathlib import Path
 import pytest
 
 from flyq.app.config import load_config
-from flyq.model.errors import InvalidRequest
 from tests.compat.checks import assert_healthy, dump
 from tests.compat.deployment import deploy, replace
-from tests.compat.versions import CURRENT, HEAVY_EXCEPT_ON_NEWEST, RELEASES, VOTER_RELEASES, Version, on_releases
+from tests.compat.versions import CURRENT, HEAVY_EXCEPT_ON_NEWEST, PREVIOUS, Version, on_releases
 from tests.support.clusters.scaling import adopt, expect_voters, procedure, refusal, shell, with_free_ports
 
 pytestmark = pytest.mark.slow
@@ -31,12 +30,12 @@ async def test_one_to_three(release: Version, tmp_path: Path) -> None:
         new = [adopt(cluster, 2), adopt(cluster, 3)]
         await cluster.start([*new, old])
         await expect_voters(cluster, 1, 2, 3)
-        assert await dump(release, cluster) == before
-        await release.run("application", "resume", cluster.directory)
+        assert await dump(CURRENT, cluster) == before
+        await CURRENT.run("application", "resume", cluster.directory)
         await assert_healthy(cluster)
 
 
-@on_releases("0.1.0", list(RELEASES)[-1])
+@on_releases("0.1.0", PREVIOUS)
 @pytest.mark.heavy
 async def test_three_to_five(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path / "new", "cluster") as cluster:
@@ -49,39 +48,24 @@ async def test_three_to_five(release: Version, tmp_path: Path) -> None:
 
         command = with_free_ports("flyq admin cluster grow --brokers 4@10.0.0.4,5@10.0.0.5 --yes")
         await shell(cluster, f"{command} new/1/flyq.toml --dir new\n{command} new/2/flyq.toml new/3/flyq.toml")
-        if release.name not in VOTER_RELEASES:
-            assert "written by a newer FlyQ" in await refusal(one, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
         await cluster.start([adopt(cluster, 4), adopt(cluster, 5), one, two, three])
         await expect_voters(cluster, 1, 2, 3, 4, 5)
-        assert await dump(release, cluster) == before
-        await release.run("application", "resume", cluster.directory)
+        assert await dump(CURRENT, cluster) == before
+        await CURRENT.run("application", "resume", cluster.directory)
         await assert_healthy(cluster)
         views = await (await cluster.client()).admin.describe_raft()
         assert [(view.full, len(view.voters)) for view in views.values()] == [(True, 5)] * 5
 
 
-@on_releases("0.3.0")
-async def test_the_voters_change_after_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
-    async with deploy(release, tmp_path / "new", "cluster") as cluster:
-        await release.run("application", "populate", cluster.directory)
-        before, (one, two, three) = await dump(release, cluster), cluster.nodes.values()
-        admin = (await cluster.client()).admin
+async def test_the_voters_change_during_a_rolling_upgrade(previous: Version, tmp_path: Path) -> None:
+    async with deploy(previous, tmp_path / "new", "cluster", at_lowest_level=True) as cluster:
+        await previous.run("application", "populate", cluster.directory)
+        before, (one, two, _) = await dump(previous, cluster), cluster.nodes.values()
         await replace(cluster, CURRENT, one, two)
         await shell(cluster, procedure("Adding a broker"))
         await cluster.start([adopt(cluster, 4)])
-        await admin.transfer_raft(1)
-        with pytest.raises(InvalidRequest, match=r"upgrade or replace brokers \[3\]"):
-            await admin.set_voters([2, 3, 4])
-
-        await replace(cluster, CURRENT, three)
-        await admin.set_voters([2, 3, 4])
+        await (await cluster.client()).admin.set_voters([2, 3, 4])
         await expect_voters(cluster, 2, 3, 4)
-        for node in (one, two):
-            await node.kill()
-            journal = (node.data / "raft/journal").read_bytes()
-            assert "written by a newer FlyQ" in await refusal(node, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
-            assert (node.data / "raft/journal").read_bytes() == journal
-        await cluster.start([one, two])
-        assert await dump(release, cluster) == before
-        await release.run("application", "resume", cluster.directory)
+        assert await dump(previous, cluster) == before
+        await previous.run("application", "resume", cluster.directory)
         await assert_healthy(cluster)

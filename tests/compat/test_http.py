@@ -1,4 +1,4 @@
-"""HTTP responses keep a release's JSON fields and metric series."""
+"""HTTP responses keep the previous release's JSON fields and metric series."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from flyq.model.messages.share import RELEASE
 from tests.compat.deployment import deploy, replace
-from tests.compat.pinned import fields, pinned
-from tests.compat.versions import CURRENT, JOURNAL_RELEASES, TRANSACTION_RELEASES, Version
+from tests.compat.pinned import fields
+from tests.compat.signatures import read_snapshot
+from tests.compat.versions import CURRENT, Version
 from tests.support.clusters.cluster import TIMEOUT, ProcessCluster
 from tests.support.groups.share_members import ShareMember
 
@@ -28,19 +29,18 @@ ARGUMENTS = {
 STREAMS = {"/v1/binary", "/v1/live"}
 
 
-async def retry_a_job(release: Version, cluster: ProcessCluster) -> None:
-    """Give the queue `g` a job that waits for its next attempt, if the release can list it."""
-    if release.name in JOURNAL_RELEASES:
-        with closing(await cluster.open(cluster.nodes[1], TIMEOUT)) as connection:
-            member = await ShareMember(connection, "orders").join()
-            await member.acknowledge(await member.take(1), RELEASE, 3_600_000)
-            await member.leave()
+async def retry_a_job(cluster: ProcessCluster) -> None:
+    """Give the queue `g` a job that waits for its next attempt."""
+    with closing(await cluster.open(cluster.nodes[1], TIMEOUT)) as connection:
+        member = await ShareMember(connection, "orders").join()
+        await member.acknowledge(await member.take(1), RELEASE, 3_600_000)
+        await member.leave()
 
 
-async def observe(release: Version, cluster: ProcessCluster) -> set[str]:
-    """Return the JSON fields of the release's GET routes, and the metric names with their labels."""
+async def observe(cluster: ProcessCluster) -> set[str]:
+    """Return the JSON fields of the documented GET routes, and the metric names with their labels."""
     node, found = cluster.nodes[1], set()
-    for route in (key.removeprefix("GET ") for key in pinned(release.name)):
+    for route in (key.removeprefix("GET ") for key in read_snapshot()):
         if (route.startswith("/v1/") and route not in STREAMS) or route in ("/livez", "/readyz", "/healthz"):
             path = route
             for placeholder, value in ARGUMENTS.items():
@@ -54,26 +54,25 @@ async def observe(release: Version, cluster: ProcessCluster) -> set[str]:
     return found
 
 
-async def test_fields_and_series_remain(release: Version, tmp_path: Path) -> None:
-    async with deploy(release, tmp_path, "standalone") as cluster:
-        await release.run("application", "populate", tmp_path)
-        if release.name in TRANSACTION_RELEASES:
-            client = await cluster.client()
-            async with client.producer(transactional_id="transfers") as producer, producer.transaction():
-                await producer.send("orders", b"{}", key=b"k1")
+async def test_fields_and_series_remain(previous: Version, tmp_path: Path) -> None:
+    async with deploy(previous, tmp_path, "standalone") as cluster:
+        await previous.run("application", "populate", tmp_path)
+        client = await cluster.client()
+        async with client.producer(transactional_id="transfers") as producer, producer.transaction():
+            await producer.send("orders", b"{}", key=b"k1")
         # Some series exist only after activity, so both versions are observed after a restart.
-        await replace(cluster, release, cluster.nodes[1])
+        await replace(cluster, previous, cluster.nodes[1])
         admin = (await cluster.client()).admin
         await admin.create_topics(["before"])  # an event for /v1/activity
-        await retry_a_job(release, cluster)
-        released = await observe(release, cluster)
+        await retry_a_job(cluster)
+        released = await observe(cluster)
         assert {"/v1/groups/{group:[^/]+}.offsets.lag", "flyq_build_info ['version']"} <= released
         await replace(cluster, CURRENT, cluster.nodes[1])
         await admin.create_topics(["after"])
-        await retry_a_job(release, cluster)
+        await retry_a_job(cluster)
 
         async def complete() -> bool:
-            released.difference_update(await observe(release, cluster))
+            released.difference_update(await observe(cluster))
             return not released
 
         try:

@@ -53,7 +53,7 @@ async def test_lowest_versions(tmp_path: Path) -> None:
 
 
 async def check_standalone(version: Version, directory: Path) -> None:
-    assert "$ flyq serve" in await version.run("signatures", "0.1.0")  # imports every command
+    assert "flyq serve" in await version.run("command_names")
     async with deploy(version, directory, "standalone") as cluster:
         node = cluster.nodes[1]
         await version.run("application", "populate", directory)

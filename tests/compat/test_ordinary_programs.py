@@ -1,4 +1,4 @@
-"""The programs in `ordinary/` use only the manual of a release, and have the same results there and on the source."""
+"""The programs in `ordinary/` use only the manual, and have the same results on the previous release and the source."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ import flyq
 from flyq.app.offline.new_cluster import encode_toml
 from flyq.errors import RejectedByValidator
 from tests.compat.deployment import deploy
-from tests.compat.versions import CURRENT, HERE, TIMEOUT, Version
+from tests.compat.versions import CURRENT, HERE, PREVIOUS, TIMEOUT, Version
 from tests.support.backup.backups import contents
 from tests.support.clusters.cluster import ProcessCluster
 
@@ -80,14 +80,9 @@ async def outcome(process: asyncio.subprocess.Process) -> tuple[int | None, str]
     return process.returncode, output.decode()
 
 
-@pytest.fixture(params=["0.6.0", "current"])
+@pytest.fixture(params=[PREVIOUS, "current"])
 def version(request: pytest.FixtureRequest, extract: Callable[[str], Version]) -> Version:
     return CURRENT if request.param == "current" else extract(request.param)
-
-
-SINCE_0_8 = pytest.mark.parametrize(
-    "version", [pytest.param("0.8.0", marks=pytest.mark.heavy), "current"], indirect=True
-)
 
 
 @pytest.fixture
@@ -161,13 +156,11 @@ async def test_a_loader(shop: Shop) -> None:
     assert list(map(json.loads, await shop.results())) == [{"amount": str(number)} for number in range(5000)]
 
 
-@SINCE_0_8
 async def test_an_importer_that_catches_the_error_of_a_flush(shop: Shop) -> None:
     async with shop.start("importer", PYTHONWARNINGS="error") as importer:
         assert await outcome(importer) == (0, "tuesday 100 refused\nmonday 100 in order\nwednesday 100 in order\n")
 
 
-@SINCE_0_8
 async def test_a_script_that_continues_a_load(shop: Shop) -> None:
     await shop.client.admin.alter_topics({"results": {"set": {"max.message.bytes": "2KiB"}}})
     lines = ["a", "b", "c" * 5000, "d" * 5000]
@@ -178,7 +171,6 @@ async def test_a_script_that_continues_a_load(shop: Shop) -> None:
     assert await shop.results() == lines
 
 
-@SINCE_0_8
 async def test_an_http_client_that_drops_refused_records(shop: Shop) -> None:
     limits = {"message.timestamp.after.max.ms": "1h", "validators": "key-required"}
     await shop.client.admin.alter_topics({"results": {"set": limits}})
@@ -188,7 +180,6 @@ async def test_an_http_client_that_drops_refused_records(shop: Shop) -> None:
 
 
 @pytest.mark.heavy
-@SINCE_0_8
 async def test_an_outbox_backlog_under_a_quota_has_no_transaction_timeout(shop: Shop) -> None:
     await shop.client.admin.alter_quota("client:relay", {"bytes_in_per_second": 15_000})
     command = shop.installation.command("outbox_backlog")
@@ -210,8 +201,7 @@ async def test_an_operators_cron_script(installation: Installation, tmp_path: Pa
             await producer.send_and_wait("orders", b'{"id": 1}')
             with pytest.raises(RejectedByValidator):
                 await producer.send_and_wait("orders", b"malformed")
-        if installation.name != "0.6.0":
-            await cluster.until(has_noticed, "a broker reports the failed call")
+        await cluster.until(has_noticed, "a broker reports the failed call")
         token = await client.admin.create_token("admin", expires_ms=datetime.now(UTC) + timedelta(days=30))
         settings = {"bootstrap_servers": cluster.bootstrap, "authority": authority, "token": token}
         (config := tmp_path / "cron.toml").write_bytes(encode_toml({"client": settings}))

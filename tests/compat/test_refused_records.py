@@ -1,4 +1,4 @@
-"""The producer stores each valid record once and in order, whatever the release of the brokers that refuse others."""
+"""The producer stores each valid record once and in order, whether current or previous brokers refuse others."""
 
 import asyncio
 from random import Random
@@ -9,7 +9,7 @@ import flyq
 from flyq.client.producer.sender import Sender
 from flyq.model import errors as e
 from tests.compat.deployment import deploy
-from tests.compat.versions import CURRENT, HEAVY_EXCEPT_ON_NEWEST
+from tests.compat.versions import CURRENT, PREVIOUS
 
 CONFIGS = {"cleanup.policy": "compact", "validators": "record-size:40"}
 REFUSALS = (e.KeyRequired, e.RejectedByValidator)
@@ -33,16 +33,15 @@ async def check(client, results):
 
 
 @pytest.mark.slow
-@HEAVY_EXCEPT_ON_NEWEST
-async def test_each_release(release, tmp_path):
-    async with deploy(release, tmp_path, "standalone") as cluster, flyq.connect(cluster.nodes[1].address) as client:
+async def test_the_previous_release(previous, tmp_path):
+    async with deploy(previous, tmp_path, "standalone") as cluster, flyq.connect(cluster.nodes[1].address) as client:
         await client.admin.create_topics({"t": {"num_partitions": 1, "configs": CONFIGS}})
         producer = client.producer(batch_size=2000)
         await check(client, await producer.send_many("t", [record(number) for number in range(200)]))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", [pytest.param("0.9.0", marks=pytest.mark.heavy), "current"])
+@pytest.mark.parametrize("version", [pytest.param(PREVIOUS, marks=pytest.mark.heavy), "current"])
 async def test_lost_responses_and_a_new_leader_between_the_attempts(version, extract, tmp_path, monkeypatch):
     random, lost_refusal, apply_response = Random(1), asyncio.Event(), Sender._apply_response
 

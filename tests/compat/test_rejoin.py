@@ -1,4 +1,4 @@
-"""Brokers lose their disks during a rolling upgrade. The two versions rejoin Raft in different ways (V11)."""
+"""Brokers lose their disks during a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -7,19 +7,18 @@ from pathlib import Path
 import pytest
 
 from tests.compat.deployment import replace, start
-from tests.compat.versions import CURRENT, Version, on_releases
-from tests.support.clusters.cluster import AT_LOWEST_LEVEL, ProcessCluster
+from tests.compat.versions import CURRENT, Version
+from tests.support.clusters.cluster import ProcessCluster
 
 pytestmark = pytest.mark.slow
 
 
-@on_releases("0.3.0")
-async def test_each_version_rejoins_under_a_leader_of_the_other(release: Version, tmp_path: Path) -> None:
-    async with ProcessCluster(tmp_path / "cluster", 3, AT_LOWEST_LEVEL, shim=False) as cluster:
+async def test_each_version_rejoins_under_a_leader_of_the_other(previous: Version, tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path / "cluster", 3, shim=False) as cluster:
         await (await cluster.client()).admin.create_topics({"kept": None})
         one, two, three = cluster.nodes.values()
-        await replace(cluster, release, three)
-        for leader, lost, version in ((three, one, CURRENT), (one, two, release)):
+        await replace(cluster, previous, three)
+        for leader, lost, version in ((three, one, CURRENT), (one, two, previous)):
             await cluster.make_raft_leader(leader)
             await lost.kill()
             lost.wipe()

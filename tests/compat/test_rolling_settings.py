@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, on_releases
+from tests.compat.versions import CURRENT
 from tests.support.clusters.traffic import Traffic
 
 pytestmark = pytest.mark.heavy
@@ -29,41 +29,19 @@ async def restart(cluster, version, node, **settings):
     await cluster.until(leads, f"{node!r} leads")
 
 
-@on_releases("0.10.0")
 @pytest.mark.parametrize("policy", ["os", "interval"])
-async def test_an_upgrade_that_changes_settings_and_its_rollback(release, tmp_path, policy):
+async def test_an_upgrade_that_changes_settings_and_its_rollback(previous, tmp_path, policy):
     changed = {
         "FLYQ_LOG__FLUSH_POLICY": policy,
         "FLYQ_LOG__FLUSH_MS": "1h",
         "FLYQ_LOG__RETENTION_MS": "30d",
         "FLYQ_LIMITS__OFFSETS_RETENTION_MS": "30d",
     }
-    async with deploy(release, tmp_path / "cluster", "cluster") as cluster, secured_traffic(cluster) as traffic:
-        for version, settings in ((CURRENT, changed), (release, {})):
+    async with deploy(previous, tmp_path / "cluster", "cluster") as cluster, secured_traffic(cluster) as traffic:
+        for version, settings in ((CURRENT, changed), (previous, {})):
             for node in cluster.nodes.values():
                 await restart(cluster, version, node, **settings)
                 await traffic.acknowledged(10)
                 await cluster.in_sync()
         await traffic.verify()
         assert not traffic.errors
-
-
-@on_releases("0.10.0")
-async def test_an_older_follower_that_does_not_flush_is_named(release, tmp_path):
-    async with deploy(release, tmp_path / "cluster", "cluster") as cluster, secured_traffic(cluster) as traffic:
-        admin, older = (await cluster.client()).admin, cluster.nodes[3]
-        for node in cluster.others(older):
-            await restart(cluster, CURRENT, node)
-            await cluster.in_sync()
-        assert await older.stop() == 0
-        await start(release, older, FLYQ_LOG__FLUSH_POLICY="os")
-
-        async def has_notice():
-            return any(it.code == "flush-policy" for it in (await admin.describe_brokers())[1].notices)
-
-        await cluster.until(has_notice, "the leader names the cause")
-        await traffic.acknowledged(10)
-        await traffic.stop()  # the repair must not depend on further writes
-        await admin.alter_cluster_configs({"flush.policy": "group"})
-        await traffic.verify()
-        assert not await has_notice()

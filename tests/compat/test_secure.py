@@ -14,7 +14,7 @@ from flyq.security.tls.port_tls import client_tls
 from tests.compat.application import PASSWORD
 from tests.compat.checks import assert_healthy, dump
 from tests.compat.deployment import deploy
-from tests.compat.versions import HEAVY_EXCEPT_ON_NEWEST, Version
+from tests.compat.versions import CURRENT, HEAVY_EXCEPT_ON_NEWEST, Version
 from tests.support.clusters.scaling import adopt, expect_voters, shell, with_free_ports
 
 pytestmark = pytest.mark.slow
@@ -42,13 +42,13 @@ async def test_a_secured_broker_keeps_its_data_and_grows(release: Version, tmp_p
         with pytest.raises(NotAuthorized):
             async with flyq.connect(old.address, ssl=cluster.tls) as anonymous:
                 await anonymous.admin.describe_cluster()
-        assert (await dump(release, cluster)).items() > before.items()
+        assert (await dump(CURRENT, cluster)).items() > before.items()
 
         script = "".join(f"flyq admin brokers add {number}@10.0.0.{number} --dir new\n" for number in (2, 3))
         assert "flyq admin raft voters set 1,2,3" in await shell(cluster, with_free_ports(script))
         await cluster.start([adopt(cluster, 2), adopt(cluster, 3)])
         await (await cluster.client()).admin.set_voters([1, 2, 3])
         await expect_voters(cluster, 1, 2, 3)
-        await release.run("application", "resume", cluster.directory)
+        await CURRENT.run("application", "resume", cluster.directory)
         await assert_healthy(cluster)
         assert all(node.address in (cluster.directory / "client.toml").read_text() for node in cluster.nodes.values())

@@ -12,7 +12,7 @@ import pytest
 
 from flyq.security.tls.peer_tls import PeerTlsFiles, load_peer_tls
 from tests.compat.deployment import launch
-from tests.compat.versions import CURRENT, Version, on_releases
+from tests.compat.versions import CURRENT, Version
 from tests.support.clusters.cluster import Node, ProcessCluster
 
 pytestmark = pytest.mark.slow
@@ -33,8 +33,7 @@ def refuses(node: Node, name: str, port: int, other: Node) -> bool:
     return False
 
 
-@on_releases("0.7.0")
-async def test_brokers_of_two_clusters_form_no_quorum(release: Version, tmp_path: Path) -> None:
+async def test_brokers_of_two_clusters_form_no_quorum(previous: Version, tmp_path: Path) -> None:
     cluster = ProcessCluster(tmp_path / "old")
     ports = {number: cluster.ports[3 * number - 3 : 3 * number] for number in cluster.nodes}
     brokers = ",".join(f"{number}@127.0.0.1:{':'.join(map(str, own))}" for number, own in ports.items())
@@ -44,7 +43,7 @@ async def test_brokers_of_two_clusters_form_no_quorum(release: Version, tmp_path
     new.directory = tmp_path / "new/2"
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(cluster.close)
-        await launch(release, old)
+        await launch(previous, old)
         await launch(CURRENT, new)
         for node, other in ((old, new), (new, old)):
             for name, port in zip(("peer", "Raft"), ports[node.node_id][1:], strict=True):

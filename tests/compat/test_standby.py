@@ -8,7 +8,6 @@ import pytest
 from flyq import Client
 from flyq.client.backup.remote import Remote
 from flyq.metadata.image.group_configs import SESSION_MS
-from flyq.model.feature_levels import STANDBY_LEVEL
 from tests.compat.deployment import deploy, replace
 from tests.compat.versions import CURRENT, STANDBY_RELEASES, Version, on_releases
 from tests.support.backup.backups import ORDERS, broker, contents, produce
@@ -19,9 +18,11 @@ pytestmark = pytest.mark.slow
 
 
 @on_releases(*STANDBY_RELEASES)
-@pytest.mark.parametrize("command", ["current", "released"])
-async def test_a_standby_continues_and_fails_over(release: Version, tmp_path: Path, command: str) -> None:
-    backups, upgraded = tmp_path / "backups", CURRENT if command == "current" else release
+@pytest.mark.parametrize("command", ["current", "previous"])
+async def test_a_standby_continues_and_fails_over(
+    release: Version, previous: Version, tmp_path: Path, command: str
+) -> None:
+    backups, upgraded = tmp_path / "backups", CURRENT if command == "current" else previous
 
     async def run(version: Version, cluster, action: str, *options: str) -> None:
         await version.run("flyq", "admin", "backup", action, backups, "--yes", *options, "-b", cluster.bootstrap)
@@ -51,8 +52,7 @@ async def test_a_standby_continues_and_fails_over(release: Version, tmp_path: Pa
         assert await new_producer_id(target) > await new_producer_id(source) + 2**32
         await produce(target, "newer")
         assert await end_of_epoch(target, (await primary.partitions())[ORDERS].leader_epoch) == 3
-        assert (await target.admin.describe_cluster()).feature_level == STANDBY_LEVEL
-        await replace(standby, release, standby.nodes[1])
+        await replace(standby, previous, standby.nodes[1])
         await produce(target, "!")
         assert b"".join(record.key for record in (await contents(target))[2]) == b"abcnewer!"
 

@@ -13,7 +13,7 @@ import pytest
 import flyq
 from flyq.client.periodic.store import read_states
 from flyq.tasks.messages import Event, Job, decode_job
-from tests.compat.deployment import deploy, start
+from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import CURRENT, JOURNAL_RELEASES, Version, on_releases
 from tests.support.backup.backups import ORDERS, broker, contents, produce
 from tests.support.clusters.cluster import TIMEOUT
@@ -26,7 +26,6 @@ pytestmark = [pytest.mark.slow, on_releases(*JOURNAL_RELEASES)]
 
 async def test_parked_jobs_survive_a_crash_and_a_restore(release: Version, tmp_path: Path) -> None:
     async def assert_parked(client: flyq.Client) -> None:
-        assert (await client.admin.describe_cluster()).feature_level >= 10
         await client.producer().send_and_wait("t", b"new")
         async with asyncio.timeout(TIMEOUT), client.worker("t", group_id="g") as worker:
             # A job that has lost its delay or its acknowledgement would come first.
@@ -55,9 +54,11 @@ async def test_parked_jobs_survive_a_crash_and_a_restore(release: Version, tmp_p
 
 
 async def test_a_schedule_continues_with_its_first_missed_tick(release: Version, tmp_path: Path) -> None:
-    async with broker(tmp_path) as client, asyncio.timeout(TIMEOUT):
+    async with deploy(release, tmp_path, "standalone") as cluster, asyncio.timeout(TIMEOUT):
+        client = await cluster.client()
         await client.admin.create_topics(["jobs"])
-        await release.run("queue_application", "tick", client.address)
+        await release.run("queue_application", "tick", cluster.bootstrap)
+        await replace(cluster, CURRENT, cluster.nodes[1])
         states = await read_states(client._cluster, "flyq-schedules-jobs")
         schedules = flyq.Schedule("tick", "jobs", every=1), flyq.Schedule("leap", "jobs", cron="0 0 29 2 *", zone="UTC")
         assert {name: state.rule for name, state in states.items()} == {s.name: s.rule for s in schedules}
@@ -103,13 +104,15 @@ async def test_an_import_is_finished(release: Version, tmp_path: Path) -> None:
 
 
 async def test_an_import_is_finished_without_its_source(release: Version, tmp_path: Path) -> None:
-    async with broker(tmp_path / "target") as client:
+    async with deploy(release, tmp_path / "target", "standalone") as target:
+        client = await target.client()
         async with kafka_broker(tmp_path / "source") as source, flyq.connect(source.address) as kafka:
-            options = "-b", client.address, "--state", tmp_path / "state.json", "--yes"
+            options = "-b", target.bootstrap, "--state", tmp_path / "state.json", "--yes"
             command = "flyq", "admin", "import-kafka", source.kafka_address, *options
             await kafka.admin.create_topics({"orders": {"num_partitions": 3}})
             await produce_keys(kafka, "orders", "kafka-fnv1a")
             await release.run(*command)
+            await replace(target, CURRENT, target.nodes[1])
             copied = await contents(kafka)
             await kafka.admin.delete_topics(["orders"])
             await CURRENT.run(*command, "--finish", "--source-lost", "--from-start", "billing")

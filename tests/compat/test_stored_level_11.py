@@ -10,6 +10,7 @@ import pytest
 import flyq
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.remote import Remote
+from tests.compat.checks import feature_level
 from tests.compat.deployment import deploy, start
 from tests.compat.versions import CURRENT, OAUTH_RELEASES, Version, on_releases
 from tests.support.backup.backups import broker, contents, produce
@@ -22,7 +23,6 @@ SETTINGS = {"cleanup.policy": "", "partitioner": "kafka-fnv1a"}
 async def state(client: flyq.Client) -> dict[str, Any]:
     metadata, topics = await Remote(client).metadata(), await client.admin.describe_topics(["orders"])
     return {
-        "level": (await client.admin.describe_cluster()).feature_level,
         "users": [user.name for user in metadata.users],
         "deletions": metadata.revocations,
         "settings": {key: topics["orders"].configs[key].value for key in SETTINGS},
@@ -43,7 +43,7 @@ async def test_the_data_and_its_backups_open(release: Version, tmp_path: Path) -
             await produce(client, [key], b"small")
             await release.run("flyq", "admin", "backup", "create", backups.path, "--keep", 9, "-b", node.address)
             saved[backups.read_manifest().backup_id] = expected = await state(client)
-        assert (expected["level"], expected["settings"]) == (11, SETTINGS)
+        assert (await feature_level(cluster), expected["settings"]) == (11, SETTINGS)
         assert (expected["users"], set(expected["deletions"])) == (["recreated"], {"deleted", "recreated"})
         assert (tmp_path / "backups/manifest").read_bytes().startswith(b"flyq-backup 4 ")
         assert len(list(backups.read_manifest().files())) < len(saved), "the release merged no files"
@@ -57,6 +57,6 @@ async def test_the_data_and_its_backups_open(release: Version, tmp_path: Path) -
         saved[continued.backup_id] = await state(client)
 
     for backup_id, expected in saved.items():
-        async with broker(tmp_path / backup_id, initial_feature_level=1) as target:  # the restore must raise it
+        async with broker(tmp_path / backup_id) as target:
             await target.admin.restore_backup(backups.path, backup_id=backup_id)
             assert await state(target) == expected

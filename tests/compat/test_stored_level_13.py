@@ -1,10 +1,9 @@
-"""A release's remote objects, topic descriptions, demotions and `auto-demote` file open in the working tree."""
+"""A release's remote objects, topic descriptions and demotions open in the working tree."""
 
 import asyncio
 
 import pytest
 
-from flyq.model.feature_levels import DEMOTION_LEVEL
 from tests.compat.deployment import deploy, start
 from tests.compat.versions import CURRENT, DESCRIPTION_RELEASES, TIERED_RELEASES, on_releases
 from tests.support.backup.backups import broker, contents, produce
@@ -24,7 +23,7 @@ async def until_evicted(client, offset):
 
 
 @on_releases(*TIERED_RELEASES)
-async def test_remote_records_are_read_and_continued(release, tmp_path):
+async def test_remote_records_are_read_and_continued(release, previous, tmp_path):
     (store := tmp_path / "store").mkdir()
     async with deploy(release, tmp_path / "broker", "standalone") as cluster:
         node, client = cluster.nodes[1], await cluster.client()
@@ -43,7 +42,7 @@ async def test_remote_records_are_read_and_continued(release, tmp_path):
         await produce(client, range(12, 24))
         await until_evicted(client, 22)
         command = "consume", "orders", "-o", "start", "-n", 24, "-f", r"%k\n", "-b", cluster.bootstrap
-        assert (await release.run("flyq", *command)).split() == [str(key) for key in range(24)]
+        assert (await previous.run("flyq", *command)).split() == [str(key) for key in range(24)]
 
 
 @on_releases(*DESCRIPTION_RELEASES)
@@ -80,9 +79,7 @@ async def test_a_demotion_outlasts_the_upgrade(release, tmp_path):
 
         await asyncio.gather(*(node.kill() for node in nodes))
         await start(CURRENT, *nodes)
-        assert (await client.admin.describe_cluster()).feature_level == DEMOTION_LEVEL
         assert (await described(cluster, cluster.nodes[1])).demoted == demoted
-        assert len(list(tmp_path.glob("*/data/auto-demote"))) == 3
         assert await client.admin.demote_broker(1, cancel=True)
         await cluster.in_sync()
         assert await contents(client) == expected

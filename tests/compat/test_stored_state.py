@@ -62,10 +62,7 @@ async def test_a_grown_cluster_that_was_killed_during_a_move(release: Version, t
         await admin.reassign_partitions({TopicPartition("payments", 0): [2, 3]})
         await asyncio.gather(one.kill(), two.kill())
 
-        await start(CURRENT, one, two)
-        [move] = await admin.list_reassignments()
-        assert (move.topic, list(move.original), list(move.target)) == ("payments", [1], [2, 3])
-        await start(CURRENT, three)
+        await start(CURRENT, one, two, three)
 
         async def moved() -> bool:
             return not await admin.list_reassignments()

@@ -1,6 +1,4 @@
-"""A released broker's topic becomes tiered after an upgrade, and released programs still read all of it."""
-
-import subprocess
+"""A released broker's topic becomes tiered after an upgrade, and stores continue through upgrades and rollbacks."""
 
 import pytest
 
@@ -14,19 +12,17 @@ pytestmark = pytest.mark.slow
 
 
 @on_releases("0.8.0")
-async def test_a_rollback_works_until_a_topic_is_tiered(release, tmp_path):
+async def test_an_upgraded_topic_becomes_tiered(release, previous, tmp_path):
     (store := tmp_path / "store").mkdir()
     async with deploy(release, tmp_path / "broker", "standalone") as cluster:
         node, client = cluster.nodes[1], await cluster.client()
-        config = node.directory / "flyq.toml"
-        without_store = config.read_text()
-        with_store = f'{without_store}[storage]\nremote_url = "{store}"\n'
+        with (node.directory / "flyq.toml").open("a") as file:
+            file.write(f'[storage]\nremote_url = "{store}"\n')
         configs = {"segment.bytes": 4096, "retention.ms": -1}
         await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": configs}})
-        for first, version, text in ((0, CURRENT, with_store), (4, release, without_store), (8, CURRENT, with_store)):
-            await produce(client, range(first, first + 4))
-            config.write_text(text)
-            await replace(cluster, version, node)
+        await produce(client, range(6))
+        await replace(cluster, CURRENT, node)
+        await produce(client, range(6, 12))
         expected = await contents(client)
 
         await client.admin.alter_configs("orders", {"remote.storage.enable": True, "local.retention.bytes": 0})
@@ -37,60 +33,22 @@ async def test_a_rollback_works_until_a_topic_is_tiered(release, tmp_path):
         await until(is_evicted, "the eviction")
         assert await contents(client) == expected
         access = "-b", cluster.bootstrap
-        keys = await release.run("flyq", "consume", "orders", "-o", "start", "-n", 12, "-f", r"%k\n", *access)
+        keys = await previous.run("flyq", "consume", "orders", "-o", "start", "-n", 12, "-f", r"%k\n", *access)
         assert keys.split() == [str(key) for key in range(12)]
-        assert "orders" in await release.run("flyq", "admin", "topics", "describe", "orders", *access)
-        assert await release.run("flyq", "admin", "cluster", "health", *access) == "healthy\n"
-
-        command = release.command("flyq", "admin", "backup", "create", tmp_path / "backup", "--yes", *access)
-        backup = subprocess.run(command, env=release.environment(), capture_output=True, text=True, check=False)  # noqa: ASYNC221
-        assert backup.returncode and "upgrade FlyQ on the machine that runs the command" in backup.stderr
+        assert "orders" in await previous.run("flyq", "admin", "topics", "describe", "orders", *access)
+        assert await previous.run("flyq", "admin", "cluster", "health", *access) == "healthy\n"
 
 
 @pytest.mark.heavy
-@on_releases("0.9.0")
-async def test_a_store_is_verified_during_and_after_a_rolling_upgrade(release, tmp_path):
+async def test_lost_objects_are_repaired_across_a_rolling_upgrade_and_a_rollback(previous, tmp_path):
     (store := tmp_path / "store").mkdir()
-    async with deploy(release, tmp_path / "brokers", "cluster") as cluster:
-        for node in cluster.nodes.values():
-            with (node.directory / "flyq.toml").open("a") as file:
-                file.write(f'\n[storage]\nremote_url = "{store}"\n')
-        client, configs = await cluster.client(), {"segment.bytes": 4096, "retention.ms": -1}
-        await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": configs}})
-        await replace(cluster, release, *cluster.nodes.values())
-        await client.admin.alter_configs("orders", {"remote.storage.enable": True, "local.retention.bytes": 0})
-
-        async def grow(first):
-            async def is_evicted():
-                return any(it.log.local_start_offset > first for it in await client.admin.describe_logs(["orders"]))
-
-            await produce(client, range(first, first + 6))
-            await until(is_evicted, "the eviction")
-            states = await client.admin.describe_partitions(["orders"])
-            [check] = await client.admin.verify_remote_store(states, contents=True)
-            assert not check.faults
-            return check
-
-        assert "upgrade it" in (await grow(0)).error.message
-        for number, node in enumerate(cluster.nodes.values(), 1):
-            await replace(cluster, CURRENT, node)
-            check = await grow(6 * number)
-        assert check.error is None and check.objects > 3
-        assert [record.offset for record in (await contents(client))[2]] == list(range(24))
-        assert not any(" object(s) of " in node.log.read_text() for node in cluster.nodes.values())
-
-
-@pytest.mark.heavy
-@on_releases("0.10.0")
-async def test_lost_objects_are_repaired_across_a_rolling_upgrade_and_a_rollback(release, tmp_path):
-    (store := tmp_path / "store").mkdir()
-    async with deploy(release, tmp_path / "brokers", "cluster") as cluster:
+    async with deploy(previous, tmp_path / "brokers", "cluster") as cluster:
         for node in cluster.nodes.values():
             with (node.directory / "flyq.toml").open("a") as file:
                 file.write(f'\n[storage]\nremote_url = "{store}"\nhousekeeping_interval_ms = 200\n')
         client, configs = await cluster.client(), {"segment.bytes": 4096, "retention.ms": -1}
         await client.admin.create_topics({"orders": {"num_partitions": 1, "configs": configs}})
-        await replace(cluster, release, *cluster.nodes.values())
+        await replace(cluster, previous, *cluster.nodes.values())
         await client.admin.alter_configs("orders", {"remote.storage.enable": True})
         written = 0
 
@@ -119,7 +77,7 @@ async def test_lost_objects_are_repaired_across_a_rolling_upgrade_and_a_rollback
 
         for node in cluster.nodes.values():
             await grow(evict=True)
-            await replace(cluster, release, node)
+            await replace(cluster, previous, node)
         await grow(evict=True)
         states = await client.admin.describe_partitions(["orders"])
         [check] = await client.admin.verify_remote_store(states, contents=True)
@@ -128,7 +86,7 @@ async def test_lost_objects_are_repaired_across_a_rolling_upgrade_and_a_rollback
 
 
 @on_releases("0.9.0")
-async def test_a_released_store_is_restored_and_its_broker_ignores_descriptions(release, tmp_path):
+async def test_a_released_store_is_restored_and_gets_descriptions_after_an_upgrade(release, tmp_path):
     (store := tmp_path / "store").mkdir()
     async with deploy(release, tmp_path / "broker", "standalone") as cluster, broker(tmp_path / "new") as new:
         node, client = cluster.nodes[1], await cluster.client()
@@ -157,11 +115,10 @@ async def test_a_released_store_is_restored_and_its_broker_ignores_descriptions(
 
         await replace(cluster, CURRENT, node)
         await until(lambda: len(list(store.glob("*/*/*/topic-a"))) == 2, "the descriptions")
-        await replace(cluster, release, node)
         await grow(6)
         assert [record.offset for record in (await contents(client))[2]] == list(range(12))
         await new.admin.restore_backup(store, rename={"orders": "later"}, configs={"remote.storage.enable": False})
         assert len((await contents(new, "later"))[2]) >= 10
         await client.admin.delete_topics(["orders"])
         await until(lambda: not list(store.glob("*/*/*/0*")), "the removal")
-        assert await release.run("flyq", "admin", "cluster", "health", "-b", cluster.bootstrap) == "healthy\n"
+        assert await CURRENT.run("flyq", "admin", "cluster", "health", "-b", cluster.bootstrap) == "healthy\n"

@@ -1,4 +1,4 @@
-"""Transactions and backups of a release continue in the working tree, and with the other version's client."""
+"""Transactions and backups of a release continue in the working tree, and with the previous release's client."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.compat.piped_process import PipedProcess
 from tests.compat.versions import CURRENT, TIMEOUT, TRANSACTION_RELEASES, Version, on_releases
 from tests.support.clusters.cluster import ProcessCluster
 
-pytestmark = [pytest.mark.slow, on_releases(*TRANSACTION_RELEASES)]
+pytestmark = pytest.mark.slow
 
 APPLICATION = "transaction_application"
 OPEN = {"commit": [1, 3], "abort": [1, 3], "abandon": [1, 3]}
@@ -61,10 +61,13 @@ async def force_snapshot(cluster: ProcessCluster) -> None:
             await consumer.commit(dict.fromkeys(partitions, OffsetAndMetadata(0, metadata=f"{number:4096}")))
 
 
+@on_releases(*TRANSACTION_RELEASES)
 @pytest.mark.parametrize(("kind", "shutdown"), [("standalone", "snapshot"), ("cluster", "kill")])
-async def test_released_transactions_continue(release: Version, tmp_path: Path, kind: str, shutdown: str) -> None:
+async def test_released_transactions_continue(
+    release: Version, previous: Version, tmp_path: Path, kind: str, shutdown: str
+) -> None:
     async with deploy(release, tmp_path, kind, kafka=True) as cluster:
-        async with open_transactions(release, cluster) as producers:
+        async with open_transactions(previous, cluster) as producers:  # it must outlast the upgrade
             before = await dump(release, cluster, OPEN)
             assert len(before["ids"]) == 6
             for name, found in before["ids"].items():
@@ -82,18 +85,18 @@ async def test_released_transactions_continue(release: Version, tmp_path: Path, 
         after = await dump(CURRENT, cluster, TAKEN_OVER)
         await asyncio.gather(*(node.kill() for node in cluster.nodes.values()))
         await start(CURRENT, *cluster.nodes.values())
-        assert await dump(release, cluster, TAKEN_OVER) == after
+        assert await dump(previous, cluster, TAKEN_OVER) == after
         await assert_healthy(cluster)
 
 
 @pytest.mark.parametrize("released", ["client", "broker"])
-async def test_client_and_cli_across_versions(release: Version, tmp_path: Path, released: str) -> None:
-    client, broker = (release, CURRENT) if released == "client" else (CURRENT, release)
+async def test_client_and_cli_across_versions(previous: Version, tmp_path: Path, released: str) -> None:
+    client, broker = (previous, CURRENT) if released == "client" else (CURRENT, previous)
     async with deploy(broker, tmp_path, "standalone", kafka=True) as cluster:
         async with open_transactions(client, cluster) as producers:
             await wait_for_progress(producers)
         line = "transactions describe kafka-abandon --format json"
-        old, new = [json.loads(await cli(version, cluster, line)) for version in (release, CURRENT)]
+        old, new = [json.loads(await cli(version, cluster, line)) for version in (previous, CURRENT)]
         assert {".transactions.state"} <= set(fields(old, "")) <= set(fields(new, ""))
         listed = await cli(client, cluster, "transactions list --topic debits")
         for name in ("native-abandon", "kafka-abandon"):
@@ -112,7 +115,8 @@ async def list_backups(version: Version, directory: Path) -> list[dict[str, Any]
     return sorted(listed["backups"], key=lambda backup: backup["created_ms"])
 
 
-async def test_a_backup_history_is_continued_and_restored(release: Version, tmp_path: Path) -> None:
+@on_releases(*TRANSACTION_RELEASES)
+async def test_a_backup_history_is_continued_and_restored(release: Version, previous: Version, tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     async with deploy(release, tmp_path / "old", "standalone", kafka=True) as old:
         async with open_transactions(release, old) as producers:
@@ -128,9 +132,9 @@ async def test_a_backup_history_is_continued_and_restored(release: Version, tmp_
 
     first, second, third = await list_backups(CURRENT, backup)
     assert released[0].items() <= first.items() and released[1].items() <= second.items()
-    # The release must read the continued history too, because a cluster may be rolled back.
+    # The previous release must read the continued history too, because a cluster may be rolled back.
     restores = [(CURRENT, first, OPEN), (CURRENT, second, ENDED), (CURRENT, third, TAKEN_OVER)]
-    for number, (version, listed, stage) in enumerate([*restores, (release, third, TAKEN_OVER)]):
+    for number, (version, listed, stage) in enumerate([*restores, (previous, third, TAKEN_OVER)]):
         async with deploy(version, tmp_path / str(number), "standalone", kafka=True) as new:
             await cli(version, new, f"backup restore {backup} --backup {listed['backup_id']} --yes")
             restored = await dump(version, new, stage)

@@ -38,6 +38,8 @@ RELEASES = {
     "0.10.0": "61d818664d2c2bed5cbc9f48bf3fe24ca4afe2c8",
     "0.11.0": "330e6c1db26560c006909853ea5350d11c68ffad",
 }
+PREVIOUS = list(RELEASES)[-1]
+"""The release from which a rolling upgrade works."""
 KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
 TRANSACTION_RELEASES = list(RELEASES)[2:]
@@ -53,7 +55,7 @@ STANDBY_RELEASES = list(RELEASES)[7:]
 TIERED_RELEASES = list(RELEASES)[8:]
 """The releases with tiered storage and the demotion of slow brokers."""
 DESCRIPTION_RELEASES = list(RELEASES)[9:]
-"""The releases that describe each tiered topic in its remote store, and start at their highest feature level."""
+"""The releases that describe each tiered topic in its remote store."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 
@@ -137,17 +139,17 @@ class Version:
 CURRENT = Version(Path(flyq.__file__).parents[1])
 
 
-def on_releases(*names: str) -> pytest.MarkDecorator:
+def on_releases(*names: object) -> pytest.MarkDecorator:
     """Limit the `release` fixture, which otherwise takes every release in turn."""
     return pytest.mark.parametrize("release", names, indirect=True)
 
 
 HEAVY_EXCEPT_ON_NEWEST = pytest.mark.parametrize(
     "release",
-    [pytest.param(name, marks=[pytest.mark.heavy] * (name in list(RELEASES)[:-1])) for name in RELEASES],
+    [pytest.param(name, marks=[pytest.mark.heavy] * (name != PREVIOUS)) for name in RELEASES],
     indirect=True,
 )
-"""Keeps CI from growing with each release. The tests of stored data and public names always cover every release."""
+"""Keeps CI from growing with each release. The tests of stored data always cover every release."""
 
 
 def shared_release(build_once: BuildOnce, name: str) -> Version:

@@ -92,8 +92,8 @@ def test_the_pod_reads_the_oauth_sections() -> None:
 
 
 def test_the_jobs_run_valid_commands() -> None:
-    objects = render(EVERYTHING | {"apply": EVERYTHING["apply"] | {"pruneUnmanaged": True, "raiseFeatureLevel": True}})
-    assert {"--prune-unmanaged", "--raise-feature-level"} <= set(re.findall("--[a-z-]+", json.dumps(objects)))
+    objects = render(EVERYTHING | {"apply": EVERYTHING["apply"] | {"pruneUnmanaged": True}})
+    assert "--prune-unmanaged" in json.dumps(objects)
     for spec in (found["spec"] for found in jobs_of(objects).values()):
         arguments = spec["template"]["spec"]["containers"][0]["args"]
         assert arguments[:2] == ["kubernetes", "job"], shlex.join(arguments)

@@ -228,9 +228,6 @@ def back_up(cluster: Kubernetes, namespace: Namespace) -> dict[str, int]:
 
 def grow_to_three(release: Release) -> None:
     namespace, first = release.namespace, release.brokers()[1]
-    namespace.kubectl("annotate", "statefulset/flyq", "flyq/wanted-voters-")  # as the chart of 0.3.0 left it
-    assert "first upgrade the chart and the image" in release.refusal("--set=replicas=3")
-    namespace.helm("upgrade", "flyq", CHART, "--reuse-values", "--no-hooks")
     notes = namespace.helm("upgrade", "flyq", CHART, "--reuse-values", "--set=replicas=3", "--no-hooks")
     release.settle()
     namespace.execute("flyq-0", *re.search("flyq admin cluster rebalance .*", notes)[0].split())

@@ -104,7 +104,7 @@ async def check_permissions(cluster, path):
 async def test_replacing_a_topic_under_load_loses_nothing(cluster: ProcessCluster, tmp_path: Path) -> None:
     client, acknowledged = await cluster.client(), set()
     await client.admin.create_topics(["orders"])
-    await client.admin.create_backup(tmp_path / "backup", raise_feature_level=True)
+    await client.admin.create_backup(tmp_path / "backup")
     async with client.producer(linger_ms=0) as producer:
 
         async def send(key: bytes) -> None:

@@ -117,12 +117,6 @@ def test_cluster_lifecycle(script: Script) -> None:
         assert (script.directory / str(node) / "data" / "clean-shutdown").exists()
 
 
-@pytest.mark.lowest_level
-def test_a_new_cluster_takes_its_initial_level_from_the_environment(script: Script) -> None:
-    script("up", "--nodes", "1")
-    assert json.loads(script.flyq("admin", "cluster", "describe", "--format", "json"))["feature_level"] < HIGHEST_LEVEL
-
-
 def test_a_partial_cluster_is_recreated_and_concurrent_runs_create_only_one(script: Script) -> None:
     script.directory.mkdir()
     (script.directory / "cluster.plan").write_text("1 20001 20002 20003\n")  # what a cut attempt leaves

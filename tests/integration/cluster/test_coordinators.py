@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
-from flyq.model.errors import InvalidRequest
 from tests.support.clusters.cluster import TIMEOUT, ProcessCluster
 from tests.support.clusters.operations import round_trip
 from tests.support.clusters.scaling import shell
@@ -18,7 +17,6 @@ from tests.support.clusters.scaling import shell
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.lowest_level
 async def test_coordinators_move_only_on_request_and_a_member_keeps_its_position(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path / "new") as cluster:
         client = await cluster.client()
@@ -42,11 +40,9 @@ async def test_coordinators_move_only_on_request_and_a_member_keeps_its_position
         async with client.producer() as producer, client.consumer("events", **options) as consumer:
             await producer.send_and_wait("events", b"first")
             assert (await asyncio.wait_for(consumer.getone(), TIMEOUT)).value == b"first"
-            assert "rebalance --raise-feature-level" in await shell(cluster, "flyq admin cluster rebalance --yes")
-            assert await client.admin.spread_coordinators(raise_feature_level=True, validate_only=True)
-            with pytest.raises(InvalidRequest, match="needs feature level 12"):
-                await client.admin.spread_coordinators()
-            await shell(cluster, "flyq admin cluster rebalance --raise-feature-level --yes")
+            assert await client.admin.spread_coordinators(validate_only=True)
+            await third_coordinates(False)
+            await shell(cluster, "flyq admin cluster rebalance --yes")
             await third_coordinates(True)
             await producer.send_and_wait("events", b"second")
             assert (await asyncio.wait_for(consumer.getone(), TIMEOUT)).value == b"second"

@@ -66,7 +66,6 @@ CHANGES = {
         "broker.rack": "rack-{id}",
         "broker.follower_reads": "true",
         "broker.auto_demote": "false",
-        "broker.initial_feature_level": "1",
         "broker.shutdown_timeout_ms": "20s",
         "listen.host": "localhost",
         "listen.port": "{ports[0]}",

@@ -49,7 +49,6 @@ async def has_no_controller(node: Node) -> bool:
 
 
 @pytest.mark.heavy
-@pytest.mark.lowest_level
 async def test_one_to_three_to_five_and_back_without_a_failed_write(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path / "new", 1) as cluster, Traffic(cluster, senders=1, rate=10) as traffic:
         admin = (await cluster.client()).admin
@@ -57,10 +56,8 @@ async def test_one_to_three_to_five_and_back_without_a_failed_write(tmp_path: Pa
         with pytest.raises(UnknownBroker, match="broker 2 has not joined the cluster; start it"):
             await admin.set_voters([1, 2, 3])
         await cluster.start(added)
-        level = (await admin.describe_cluster()).feature_level
         plan = json.loads(await shell(cluster, "flyq admin raft voters set 1-3 --dry-run --format json"))
         assert plan["steps"] == [{"action": "add", "broker": 2}, {"action": "add", "broker": 3}]
-        assert (await admin.describe_cluster()).feature_level == level
         assert "the voters changed from 1 to 1,2,3" in await shell(cluster, procedure("Changing the voters"))
         await admin.create_topics(["later"])
         assert {len(state.replicas) for state in await admin.describe_partitions(["traffic", "later"])} == {3}

@@ -40,8 +40,6 @@ from tests.support.waiting import until
 
 PAUSE = 0.02
 TIMEOUT = 60.0
-AT_LOWEST_LEVEL = {"FLYQ_BROKER__INITIAL_FEATURE_LEVEL": "1"}
-"""The setting with which a new cluster stands in for an upgraded one."""
 
 
 class NodeExited(Exception):

@@ -72,8 +72,7 @@ async def offsets_ms(fs, others, **settings):
 async def test_a_longer_retention_of_offsets_is_taken_and_remembered():
     fs, longer = SimFileSystem(1), running({OFFSETS: MONTH}, {OFFSETS: WEEK})
     assert await offsets_ms(fs, longer) == int(MONTH)
-    for silent in None, (True, {}):  # it is down, or runs an older release
-        assert await offsets_ms(fs, Others([silent], [(True, {OFFSETS: WEEK})])) == int(MONTH)
+    assert await offsets_ms(fs, Others([None], [(True, {OFFSETS: WEEK})])) == int(MONTH)  # the origin is down
     assert await offsets_ms(fs, longer, offsets_retention_ms=5000) == 5000
     assert await offsets_ms(fs, longer, explicit_offsets_retention=True) == int(WEEK)
 

@@ -361,17 +361,11 @@ def test_a_file_takes_precedence_over_the_variables(volume: Path) -> None:
 
 
 def test_a_mounted_server_properties_is_refused(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "/etc/kafka/kafka.properties" in container.KAFKA_CONFIG_FILES
     monkeypatch.setattr(container, "KAFKA_CONFIG_FILES", [str(volume / "server.properties")])
     (volume / "server.properties").write_text("listeners=SASL_SSL://:9092\n")
     with pytest.raises(ConfigError, match=r"does not read .*server\.properties"):
         container_startup(None, {"ALLOW_PLAINTEXT_LISTENER": "yes"})
-
-
-def test_confluents_file_does_not_stop_the_released_command(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(container, "CONFLUENT_CONFIG_FILE", str(volume / "kafka.properties"))
-    (volume / "kafka.properties").touch()
-    warnings = container_startup(None, {"ALLOW_PLAINTEXT_LISTENER": "yes"}).warnings
-    assert any("does not read" in warning and "kafka.properties" in warning for warning in warnings)
 
 
 def test_a_member_that_lost_its_volume_does_not_start(volume: Path) -> None:

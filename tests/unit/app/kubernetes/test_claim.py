@@ -49,7 +49,6 @@ async def test_only_a_new_pod_on_a_recorded_volume_needs_the_api(release: Releas
         await first.record()
         server.status = 403
         await check(api, release, "first").run(three)
-        await check(api, release, "").run(three)  # the chart of 0.3.0
         second = check(api, release, "second")
         with pytest.raises(NotAvailable, match=r"kubectl exec -n n q-0 -- rm .*claim.json"):
             await second.run(three)

@@ -25,6 +25,7 @@ from flyq.metadata.commands.commands import (
     DrainBroker,
     RegisterBroker,
 )
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from tests.support.metadata.cluster import MetadataCluster
 
 RELEASE = Release("q", "n", 3, "q-{ordinal}.test")
@@ -32,11 +33,11 @@ UPDATE = Rollout(3, "new")
 
 
 def with_observers(hosts: dict[int, str]) -> MetadataCluster:
-    cluster = MetadataCluster.at_level(5)
+    cluster = MetadataCluster()
     for broker_id, host in hosts.items():
         cluster.do(AddBroker(broker_id))
         endpoints = {"client": BrokerEndpoint(host, 7171), "peer": BrokerEndpoint(host, 7172)}
-        cluster.do(RegisterBroker(broker_id, 1, bytes(8), endpoints, level=5))
+        cluster.do(RegisterBroker(broker_id, 1, bytes(8), endpoints, level=HIGHEST_LEVEL))
     return cluster
 
 
@@ -175,28 +176,27 @@ def test_a_surplus_broker_names_a_replication_factor_that_blocks_the_scale_down(
 
 
 @pytest.mark.parametrize(
-    ("zones", "replicas", "level", "voters", "expected"),
+    ("zones", "replicas", "voters", "expected"),
     [
-        ("aabc", 4, 12, (1, 2, 3), (1, 3, 4)),
-        ("aabc", 4, 12, (1,), (1, 3, 4)),
-        ("aabc", 4, 12, (1, 2, 3, 4), (1, 3, 4)),  # an interrupted change
-        ("aabc", 4, 12, (2, 3, 4), (2, 3, 4)),  # an operator's choice
-        ("aaab", 4, 12, (1, 2, 3), (1, 2, 3)),  # no choice is safe
-        ("aaabc", 5, 12, (1, 2, 3), (1, 2, 3)),  # a restart with three pods would find no quorum
-        ("aaabc", 5, 12, (1, 4, 5), (1, 4, 5)),
-        ("aaabc", 3, 12, (1, 4, 5), (1, 2, 3)),
-        ("aabbc", 5, 12, (4,), (1, 3, 5)),  # after a recovery
-        ("aabC", 4, 12, (1, 2, 3), (1, 2, 3)),  # a capital letter is a broker that is down
-        ("abCc", 4, 12, (1, 2, 3), (1, 2, 3)),
-        ("ab-c", 4, 12, (1, 2, 3), (1, 2, 3)),  # a founder has not started yet
-        ("aab ", 4, 12, (1, 2, 3), (1, 2, 3)),
-        ("aabc", 4, 11, (1, 2, 3), (1, 2, 3)),
-        ("aabcc", 4, 12, (1, 3, 5), (1, 3, 4)),
-        ("aabc", 3, 12, (1, 3, 4), (1, 2, 3)),
+        ("aabc", 4, (1, 2, 3), (1, 3, 4)),
+        ("aabc", 4, (1,), (1, 3, 4)),
+        ("aabc", 4, (1, 2, 3, 4), (1, 3, 4)),  # an interrupted change
+        ("aabc", 4, (2, 3, 4), (2, 3, 4)),  # an operator's choice
+        ("aaab", 4, (1, 2, 3), (1, 2, 3)),  # no choice is safe
+        ("aaabc", 5, (1, 2, 3), (1, 2, 3)),  # a restart with three pods would find no quorum
+        ("aaabc", 5, (1, 4, 5), (1, 4, 5)),
+        ("aaabc", 3, (1, 4, 5), (1, 2, 3)),
+        ("aabbc", 5, (4,), (1, 3, 5)),  # after a recovery
+        ("aabC", 4, (1, 2, 3), (1, 2, 3)),  # a capital letter is a broker that is down
+        ("abCc", 4, (1, 2, 3), (1, 2, 3)),
+        ("ab-c", 4, (1, 2, 3), (1, 2, 3)),  # a founder has not started yet
+        ("aab ", 4, (1, 2, 3), (1, 2, 3)),
+        ("aabcc", 4, (1, 3, 5), (1, 3, 4)),
+        ("aabc", 3, (1, 3, 4), (1, 2, 3)),
     ],
 )
-def test_voters_are_in_distinct_zones_and_a_valid_choice_is_kept(zones, replicas, level, voters, expected) -> None:
-    assert target_voters(in_zones(zones, level).image, RELEASE, Rollout(replicas, "r", 3), voters) == expected
+def test_voters_are_in_distinct_zones_and_a_valid_choice_is_kept(zones, replicas, voters, expected) -> None:
+    assert target_voters(in_zones(zones).image, RELEASE, Rollout(replicas, "r", 3), voters) == expected
 
 
 @pytest.mark.parametrize(
@@ -215,19 +215,21 @@ def test_voters_are_in_distinct_zones_and_a_valid_choice_is_kept(zones, replicas
     ],
 )
 def test_fewer_pods_than_voters_get_a_majority_before_the_others_stop(zones, replicas, count, voters, expected) -> None:
-    image, rollout, last = in_zones(zones, 12).image, Rollout(replicas, "r", count), len(zones)
+    image, rollout, last = in_zones(zones).image, Rollout(replicas, "r", count), len(zones)
     assert target_voters(image, RELEASE, rollout, voters) == expected
     assert bool(reason_to_stay(image, voters, Pod(RELEASE, last - 1), last, rollout)) == (voters != expected)
     assert surplus_brokers(image, RELEASE, rollout) == []
 
 
-def in_zones(zones: str, level: int) -> MetadataCluster:
+def in_zones(zones: str) -> MetadataCluster:
     cluster = MetadataCluster(0)
     for ordinal, zone in enumerate(zones):
         if zone == "-":
             continue
         endpoints = {"peer": BrokerEndpoint(RELEASE.host_of(ordinal), 7172)}
-        cluster.do(RegisterBroker(ordinal + 1, 1, bytes(8), endpoints, zone.strip().lower() or None, level=level))
+        cluster.do(
+            RegisterBroker(ordinal + 1, 1, bytes(8), endpoints, zone.strip().lower() or None, level=HIGHEST_LEVEL)
+        )
         if zone.isupper():
             cluster.fence(ordinal + 1)
     return cluster
@@ -235,7 +237,7 @@ def in_zones(zones: str, level: int) -> MetadataCluster:
 
 @pytest.mark.parametrize("rollout", [UPDATE, Rollout(3, "old")], ids=["update", "drain"])
 def test_a_healthy_pod_stays_until_the_demoted_broker_is_in_sync_whose_own_pod_stops_freely(rollout: Rollout) -> None:
-    cluster = MetadataCluster.at_level(13)
+    cluster = MetadataCluster()
     cluster.create()
     first, second, third = cluster.state().replicas
     cluster.do(DemoteBroker(third, True))

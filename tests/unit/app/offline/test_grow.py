@@ -218,7 +218,7 @@ def kafka_broker(root: Path) -> None:
     """Write a standalone broker that last ran with two Kafka listeners."""
     ports = {"client": 7171, "kafka": 9093, "kafka-inner": 29092}
     endpoints = {name: BrokerEndpoint("localhost", port) for name, port in ports.items()}
-    command = RegisterBroker(1, 2, bytes([1]) * 8, endpoints, tried=[(n, bytes([1]) * 8) for n in (1, 2)], level=5)
+    command = RegisterBroker(1, 2, bytes([1]) * 8, endpoints, tried=[(n, bytes([1]) * 8) for n in (1, 2)], level=13)
     stopped_cluster(root, 1, standalone=True, prepare=lambda metadata: metadata.do(command))
 
 

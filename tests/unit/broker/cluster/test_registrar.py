@@ -1,7 +1,8 @@
-"""Registration of a broker incarnation (B1), against a scripted consensus."""
+"""Registration of a broker incarnation (B1) and the raising of the feature level (M9), against a scripted consensus."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from itertools import count
 from typing import Any
@@ -11,7 +12,14 @@ import pytest
 from flyq.broker.cluster import registrar as joining_module
 from flyq.broker.cluster.registrar import BrokerRegistrar
 from flyq.host.clock import SystemClock
-from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker, decode_command, encode_command
+from flyq.metadata.commands.commands import (
+    BrokerEndpoint,
+    Command,
+    RegisterBroker,
+    SetFeatureLevel,
+    decode_command,
+    encode_command,
+)
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import (
     FlyqError,
@@ -29,6 +37,7 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager, OpenReport
 from tests.support.clock import ManualClock
 from tests.support.storage.sim_filesystem import SimFileSystem
+from tests.support.waiting import until
 
 ENDPOINTS = {"client": BrokerEndpoint("h", 1)}
 
@@ -41,7 +50,7 @@ class World:
         self.machine = MetadataMachine("c")
         self.index = 0
         self.script: list[FlyqError] = []
-        self.proposed: list[RegisterBroker] = []
+        self.proposed: list[Command] = []
         self.lost = False
         self.raised: list[int] = []
         self.room = False
@@ -53,7 +62,6 @@ class World:
 
     async def propose(self, command: bytes) -> Applied:
         decoded = decode_command(command)
-        assert isinstance(decoded, RegisterBroker)
         self.proposed.append(decoded)
         if self.script:
             error = self.script.pop(0)
@@ -203,3 +211,58 @@ async def test_damage_is_reported() -> None:
     report = OpenReport(missing=[PartitionId(9, 1)])
     await world.joining(world.logs()).join(ENDPOINTS, None, report)
     assert world.proposed[0].damaged == [(9, 1)]
+
+
+def register(world: World, broker: int, level: int) -> None:
+    known = world.machine.image.brokers.get(broker)
+    incarnation = known.incarnation + 1 if known else 1
+    world.apply(encode_command(RegisterBroker(broker, incarnation, bytes(16), ENDPOINTS, level=level)))
+
+
+async def joined(world: World, **options: Any) -> BrokerRegistrar:
+    registrar = world.joining(world.logs(), **options)
+    await registrar.join(ENDPOINTS, None, OpenReport())
+    world.proposed.clear()
+    return registrar
+
+
+async def test_the_level_is_raised_once() -> None:
+    registrar = await joined(world := World())
+    for _ in range(2):
+        await registrar.raise_level()
+    assert world.proposed == [SetFeatureLevel(HIGHEST_LEVEL)]
+    assert world.machine.image.feature_level == HIGHEST_LEVEL
+
+
+async def test_the_level_waits_for_every_registered_broker(caplog: pytest.LogCaptureFixture) -> None:
+    world = World()
+    register(world, 2, 12)
+    register(world, 3, 3)
+    registrar = await joined(world)
+    raising = asyncio.create_task(registrar.raise_level())
+    await until(lambda: registrar.reason.startswith("brokers 2, 3 last ran"))
+    register(world, 3, HIGHEST_LEVEL)
+    await until(lambda: registrar.reason.startswith("broker 2 last ran"))
+    assert not raising.done() and not world.proposed
+    register(world, 2, HIGHEST_LEVEL)
+    await raising
+    assert world.machine.image.feature_level == HIGHEST_LEVEL
+    assert caplog.text.count("docs/operations/upgrades.md") == 2
+
+
+@pytest.mark.parametrize("error", [NotAvailable("there is no leader"), OutcomeUnknown("lost"), StorageFull("full")])
+async def test_raising_the_level_is_retried(error: FlyqError) -> None:
+    registrar = await joined(world := World())
+    world.script = [error]
+    await registrar.raise_level()
+    assert world.machine.image.feature_level == HIGHEST_LEVEL
+
+
+async def test_a_standalone_broker_uses_the_reserve_to_raise_the_level() -> None:
+    registrar = await joined(world := World(), retry_errors=False)
+    world.script = [StorageFull("full")]
+    with pytest.raises(StorageFull):
+        await registrar.raise_level()
+    world.script, world.room = [StorageFull("full")], True
+    await registrar.raise_level()
+    assert world.machine.image.feature_level == HIGHEST_LEVEL

@@ -59,14 +59,12 @@ def test_invalid_lists(target, allow_even, reason):
 
 
 def test_brokers_that_cannot_vote():
-    cluster = MetadataCluster.at_level(8, 1)
+    cluster = MetadataCluster(1)
     with pytest.raises(UnknownBroker, match="brokers add"):
         check_brokers(cluster.image, {1}, {2})
     cluster.do(AddBroker(2))
-    cluster.register(2, level=9)
-    check_brokers(cluster.image, {1}, {1})
-    with pytest.raises(InvalidRequest, match=r"upgrade or replace brokers \[1\]"):
-        check_brokers(cluster.image, {1}, {2})
+    cluster.register(2)
+    check_brokers(cluster.image, {1}, {2})
     cluster.do(DrainBroker(2, True))
     with pytest.raises(InvalidRequest, match="is draining"):
         check_brokers(cluster.image, {1}, {2})

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions, SetFeatureLevel
+from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import FlyqError, InvalidRequest, MetadataConflict
 from tests.support.metadata.cluster import MetadataCluster
@@ -10,10 +10,7 @@ from tests.support.metadata.cluster import MetadataCluster
 
 @pytest.fixture
 def cluster():
-    made = MetadataCluster(0)
-    for broker in range(1, 6):
-        made.register(broker, level=5)
-    made.do(SetFeatureLevel(5))
+    made = MetadataCluster(5)
     made.create(partitions=2)
     return made
 
@@ -62,7 +59,7 @@ def test_one_invalid_target_rejects_the_command(cluster, bad, text):
 
 
 def test_the_feature_level_is_required():
-    old = MetadataCluster()
+    old = MetadataCluster(level=1)
     old.create()
     with pytest.raises(InvalidRequest, match="upgrade all brokers"):
         reassign(old, [1])

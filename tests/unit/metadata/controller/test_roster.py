@@ -17,14 +17,13 @@ def cluster_of(size: int) -> MetadataCluster:
     for broker in range(1, size + 1):
         if broker > 3:
             cluster.do(c.AddBroker(broker))
-        cluster.register(broker, level=5)
-        cluster.do(c.SetFeatureLevel(5))
+        cluster.register(broker)
     return cluster
 
 
 def test_adding_needs_the_level_a_free_id_and_room() -> None:
     with pytest.raises(InvalidRequest, match="upgrade all brokers"):
-        MetadataCluster().do(c.AddBroker(4))
+        MetadataCluster(level=1).do(c.AddBroker(4))
     cluster = cluster_of(MAX_BROKERS - 1)
     assert [cluster.do(c.AddBroker(99))["changed"] for _ in range(2)] == [True, False]
     for broker, reason in ((4, "already exists"), (100, f"at most {MAX_BROKERS}")):
@@ -35,7 +34,7 @@ def test_adding_needs_the_level_a_free_id_and_room() -> None:
 def test_a_draining_broker_gets_no_replicas_even_after_a_restart() -> None:
     cluster = cluster_of(4)
     cluster.do(c.DrainBroker(4, True))
-    cluster.register(4, level=5)
+    cluster.register(4)
     cluster.do(c.AddPartitions(cluster.create(partitions=4).topic_id, 8, 4))
     assert all(4 not in cluster.state(partition=number).replicas for number in range(8))
     cluster.do(c.DrainBroker(4, False))
@@ -59,7 +58,7 @@ def test_only_a_drained_observer_is_removed_and_it_cannot_return() -> None:
     cluster.do(c.DeleteTopic(topic.topic_id))
     assert [cluster.do(c.RemoveBroker(4))["changed"] for _ in range(2)] == [True, False]
     assert {each.coordinator for each in cluster.image.groups.partitions} == {*cluster.image.brokers} == {1, 2, 3, 5}
-    for attempt in (lambda: cluster.do(c.AddBroker(4)), lambda: cluster.register(4, level=5)):
+    for attempt in (lambda: cluster.do(c.AddBroker(4)), lambda: cluster.register(4)):
         with pytest.raises(InvalidRequest, match="decommissioned") as caught:
             attempt()
         assert caught.value.details == {"decommissioned": True}

@@ -228,5 +228,5 @@ def test_deleting_a_topic_drops_its_pending_offsets(cluster: Cluster) -> None:
 def test_a_recovery_aborts_a_transaction_that_would_undo_the_rewind() -> None:
     cluster = Cluster(1)
     cluster.ok(cluster.offsets(cluster.begin(b"t", cluster.keys[2]), 5))
-    cluster.register(1, level=7, lossy=cluster.keys[:1])
+    cluster.register(1, lossy=cluster.keys[:1])
     assert cluster.transaction().state == "aborting" and not cluster.reserved()

@@ -21,6 +21,7 @@ from flyq.metadata.commands.transaction_commands import (
     ExpireTransactionalId,
     InitProducer,
     ReportMarker,
+    ReportMarkerAt,
     TimeOutTransaction,
 )
 from flyq.metadata.controller import transaction_draft, transactions
@@ -232,29 +233,34 @@ def test_an_idempotent_epoch_bump_does_not_touch_a_transactional_producer(cluste
     assert cluster.do(BumpProducerEpoch(3, 0)) == {"producer_id": 10, "epoch": 0}
 
 
-def test_an_unmarked_partition_takes_no_writes_and_keeps_its_decision(cluster: TransactionCluster) -> None:
+@pytest.mark.parametrize("level", [7, 13])
+def test_an_unmarked_partition_takes_no_writes_and_keeps_its_decision(level: int) -> None:
+    def report(index: int) -> ReportMarker:
+        return ReportMarker(b"t", *key, index) if level == 7 else ReportMarkerAt(b"t", *key, index, (1, 1))
+
+    cluster = TransactionCluster(level=level)
     key, producer = cluster.keys[0], cluster.end(cluster.begin(), False)
     aborted = cluster.index
     cluster.ok(AddToTransaction(*producer, [key]))
     assert not cluster.image.transactions.admits(key, *producer[1:])
     producer = cluster.end(producer)
-    assert not cluster.ok(ReportMarker(b"t", *key, cluster.index)).changed
+    assert not cluster.ok(report(cluster.index)).changed
     assert not cluster.transaction().unmarked[key].commit
     cluster.ok(AddToTransaction(*producer, [key]))
     before = cluster.image.transactions
-    assert cluster.ok(ReportMarker(b"t", *key, aborted)).changed
+    assert cluster.ok(report(aborted)).changed
     after = cluster.image.transactions
     assert after.admits(key, *producer[1:])
     assert (after.changed_ids(before), after.affected_partitions(before)) == ({b"t"}, {key})
     cluster.end(producer)
-    assert not cluster.ok(ReportMarker(b"t", *key, aborted)).changed
+    assert not cluster.ok(report(aborted)).changed
 
 
 def test_an_unclean_recovery_aborts_the_transactions_of_that_partition(cluster: TransactionCluster) -> None:
     affected = cluster.begin(b"a", *cluster.keys[:2])
     cluster.begin(b"b", cluster.keys[1])
     for broker in (1, 2, 3):
-        cluster.register(broker, level=7, lossy=cluster.keys[:1])
+        cluster.register(broker, lossy=cluster.keys[:1])
     assert cluster.transaction(b"a").state == "open"
     state = cluster.state()
     cluster.do(UncleanRecover(*cluster.keys[0], state.leader_epoch, state.partition_epoch, 1, 2, "", ""))
@@ -267,9 +273,9 @@ def test_an_unclean_recovery_aborts_the_transactions_of_that_partition(cluster: 
 def test_a_sole_replica_that_lost_records_aborts_its_transactions() -> None:
     cluster = TransactionCluster(1)
     cluster.begin()
-    cluster.register(1, level=7)
+    cluster.register(1)
     assert cluster.transaction().state == "open"
-    cluster.register(1, level=7, lossy=cluster.keys[:1])
+    cluster.register(1, lossy=cluster.keys[:1])
     assert cluster.transaction().state == "aborting"
 
 
