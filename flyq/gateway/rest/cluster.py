@@ -49,7 +49,6 @@ class RestCluster:
         self._dispatch = dispatch
         self._groups = RestGroups(dispatch, wall_ms)
         self._transactions = RestTransactions(dispatch)
-        self._wall_ms = wall_ms
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -95,7 +94,7 @@ class RestCluster:
             explanation = "no controller is elected: metadata changes and leader elections are unavailable"
             problems.append(("cluster", codes.NO_CONTROLLER, explanation))
         problems += _broker_problems(cluster, responses)
-        problems += _notices(responses) if with_lag else []
+        problems += _notices(responses, advisory=False) if with_lag else []
         states = {(state.topic, state.partition): state for described in unhealthy for state in described}
         for (topic, partition), state in sorted(states.items()):
             problems += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
@@ -112,7 +111,7 @@ class RestCluster:
         information = []
         if with_lag:
             information += _slow_brokers(cluster, list(states.values())) + _differences(responses)
-            information += [_reason(*notice) for notice in clock_notices]
+            information += [_reason(*notice) for notice in (*clock_notices, *_notices(responses, advisory=True))]
         information += [_reason(subject, codes.CONSUMER_LAG, text) for subject, text in notices[:MAX_NOTICES]]
         if information:
             document["notices"] = information
@@ -194,7 +193,6 @@ class RestCluster:
         message = h.DescribeHistoryRequest(**sections)
         if "last" in request.query:
             message.last_ms = 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS)
-            message.since_ms = max(0, self._wall_ms() - message.last_ms)
         return await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
 
     async def history(self, request: web.Request) -> web.Response:
@@ -299,13 +297,15 @@ def _differences(responses: dict[int, b.DescribeBrokerResponse | FlyqError]) -> 
     return notices
 
 
-def _notices(responses: dict[int, b.DescribeBrokerResponse | FlyqError]) -> list[tuple[str, str, str]]:
+def _notices(
+    responses: dict[int, b.DescribeBrokerResponse | FlyqError], *, advisory: bool
+) -> list[tuple[str, str, str]]:
     return [
         (f"broker {broker}", notice.code, notice.text)
         for broker, response in sorted(responses.items())
         if not isinstance(response, FlyqError)
         for notice in response.notices
-        if not notice.advisory
+        if notice.advisory == advisory
     ]
 
 

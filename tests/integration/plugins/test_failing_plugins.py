@@ -232,7 +232,9 @@ async def assert_reports(rig: Rig, kind: str, *, is_loaded: bool) -> None:
         assert (reply.status, (await reply.json())["codes"]) == (200 if is_loaded else 503, ["plugin-failing"])
     for query, healthy in (("", is_loaded), ("?lag=1", is_advice)):
         async with rig.http.get(f"/v1/cluster/health{query}") as reply:
-            assert (await reply.json())["healthy"] == healthy
+            document = await reply.json()
+        assert document["healthy"] == healthy
+    assert ("plugin-failing" in [notice["code"] for notice in document.get("notices", [])]) == is_advice
     assert bool((await rig.client.admin.describe_health())[1]) != is_loaded
     assert (await rig.client.admin.describe_health(strict=True))[1] == list(rig.problems())
     facts = Facts(brokers={1: BrokerFacts((await rig.client.admin.describe_brokers())[1])})

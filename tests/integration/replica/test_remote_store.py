@@ -188,7 +188,7 @@ async def test_an_object_beyond_the_end_is_advice_and_stays(rig):
     (beyond := rig.objects()[0].with_name(f"{6:020}-{9:020}-{1:016x}")).touch()
     output = await rig.shell("flyq admin store verify")
     assert re.search(r"orders +0 +beyond-end +6 +8 +1 ", output) and not rig.failures()
-    assert [notice[:2] for notice in rig.notices()] == [("remote-comparison", True)] and beyond.exists()
+    assert [notice[:2] for notice in rig.notices()] == [("remote-comparison", False)] and beyond.exists()
 
 
 async def test_a_store_that_cannot_be_listed_is_not_called_complete(rig, monkeypatch):
@@ -199,7 +199,7 @@ async def test_a_store_that_cannot_be_listed_is_not_called_complete(rig, monkeyp
     monkeypatch.setattr("flyq.client.admin.remote_store._RETRY_SECONDS", 0)
     rig.broker.core._running.tiered.verifier._logs.clear()  # as on a new leader
     [(code, is_advisory, text)] = await until(rig.notices, "the notice")
-    assert (code, is_advisory) == ("remote-comparison", True) and "AccessDenied" in text and not rig.failures()
+    assert (code, is_advisory) == ("remote-comparison", False) and "AccessDenied" in text and not rig.failures()
     [check] = await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))
     assert "AccessDenied" in check.error.message and not check.faults
 

@@ -125,7 +125,7 @@ async def test_differences_leave_the_cluster_healthy() -> None:
     assert health["notices"][0]["reason"].startswith("kafka.num_partitions is 1 on broker 1, 2, but 6 on broker 3; ")
 
 
-async def test_older_brokers_get_a_time_instead_of_a_duration() -> None:
+async def test_brokers_get_a_duration_instead_of_a_time() -> None:
     brokers = Brokers({})
     await get(brokers, "history", last="10")
-    assert (brokers.history_request.last_ms, brokers.history_request.since_ms) == (10_000, NOW - 10_000)
+    assert (brokers.history_request.last_ms, brokers.history_request.since_ms) == (10_000, 0)
