@@ -86,7 +86,7 @@ RISKY_CONFIG = "risky-config"
 SETTINGS_DIFFER = "settings-differ"  # brokers differ in a setting that should be equal
 RACK_PLACEMENT = "rack-placement"
 BROKER_LOSS = "broker-loss"  # losing one broker would stop the cluster or a partition
-DIAGNOSTICS_UNAVAILABLE = "not-told"  # a request got no response, or an older broker reported too little detail
+DIAGNOSTICS_UNAVAILABLE = "not-told"  # a request got no response, or was not permitted
 
 CODES = frozenset(value for name, value in list(globals().items()) if name.isupper() and isinstance(value, str))
 """All reason codes."""

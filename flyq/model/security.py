@@ -158,11 +158,6 @@ class Acl(msgspec.Struct, frozen=True, order=True):
     prefix: bool = False
     allow: bool = True
 
-    @property
-    def is_extended(self) -> bool:
-        """Whether the ACL uses an operation or resource kind of feature level 5, which older clients cannot decode."""
-        return self.operation is Operation.IDEMPOTENT_WRITE or self.resource_kind is ResourceKind.TRANSACTIONAL_ID
-
     def __str__(self) -> str:
         verb = "allow" if self.allow else "deny"
         pattern = f"{self.pattern}*" if self.prefix else self.pattern

@@ -450,10 +450,8 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
 TOPIC_ONLY_KEYS = tuple(key for key, setting in TOPIC_CONFIG_KEYS.items() if setting.scope is Scope.TOPIC)
 """The settings that have no cluster or broker default."""
 _NO_BROKER_DEFAULT = {key for key, setting in TOPIC_CONFIG_KEYS.items() if setting.scope is Scope.CLUSTER}
-_DESCRIBED_ONLY_IF_SET = {
-    key for key, setting in TOPIC_CONFIG_KEYS.items() if setting.feature_level > 1 and setting.kafka_only_value is None
-}
-"""Tools that write a description back would otherwise raise the feature level to that of these settings."""
+_DESCRIBED_ONLY_IF_SET = {SHARE_DELAY_MS, "errors.deadletterqueue.group.enable"}
+"""These concern only the topics of queues."""
 
 
 def broker_defaults(configs: Mapping[str, str]) -> dict[str, str]:

@@ -14,7 +14,6 @@ from hashlib import blake2b
 
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedProducer, InvalidRequest
-from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.model.listeners import KAFKA
 from flyq.model.topic_config import RESTORED_FROM
@@ -29,7 +28,7 @@ _EXACT_JSON_BITS = 53
 
 def ids_have_owners(image: MetadataImage) -> bool:
     """Whether producer ids are bound to principals."""
-    return image.security.enabled and image.feature_level >= PRODUCER_OWNERS_LEVEL
+    return image.security.enabled
 
 
 def producer_id_for(number: int, principal: str, image: MetadataImage) -> int:

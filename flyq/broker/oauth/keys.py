@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from flyq.broker.oauth.missing_keys import MissingKeys
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, NotAvailable
-from flyq.model.messages.authenticate import MISSING_KEY, WITHDRAWN_KEY
+from flyq.model.messages.authenticate import MISSING_KEY
 from flyq.security.authn.oauth import Provider
 from flyq.security.authn.signatures import KeySet, SignedToken, is_signed_by, missing_key_reason
 
@@ -92,10 +92,8 @@ class ProviderKeys:
             if is_signed_by(token, self._keys):
                 return
         is_fetched = demand.fetched.done() and demand.fetched.result()
-        if is_fetched and is_decisive:
+        if self._missing.is_withdrawn(token) or (is_fetched and (is_decisive or self._missing.predates_fetch(token))):
             raise AuthenticationFailed(missing_key_reason(token, self._keys), {MISSING_KEY: True})
-        if self._missing.is_withdrawn(token) or (is_fetched and self._missing.predates_fetch(token)):
-            raise AuthenticationFailed(missing_key_reason(token, self._keys), {MISSING_KEY: True, WITHDRAWN_KEY: True})
         if not is_fetched:
             raise BrokerBusy("the token's key is unknown, and its issuer's keys cannot be fetched now; retry shortly")
         raise BrokerBusy(

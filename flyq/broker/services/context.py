@@ -71,7 +71,6 @@ class ClusterContext(BrokerContext):
     """See the methods of `ControlPlane`."""
     metadata_may_be_behind: Callable[[], bool]
     """See `ControlPlane.metadata_may_be_behind`."""
-    """Whether the cluster is known never to have run an earlier release, so that it needs no rollback to one."""
     agree_on_store: Callable[[bool], Awaitable[str]] | None
     """See `TieredStorage.agree_on_store`. None without `storage.remote_url`."""
 

@@ -41,7 +41,7 @@ class TransactionManager:
         self._control_plane = control_plane
         self._clock = clock
         self._propose_standalone = DiskReserveProposer(control_plane.consensus, make_room)
-        self._proposer = TransactionProposer(self._commit, lambda: control_plane.machine.image, clock.wall_ms)
+        self._proposer = TransactionProposer(self._commit, clock.wall_ms)
         self._timeouts: TimeoutDriver | None = None
         activity = TransactionActivity(clock.monotonic, control_plane.consensus.is_leader)
         self.transactions = Transactions(self._proposer, TransactionChanges(), activity)

@@ -7,7 +7,7 @@ from typing import Any
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher
-from flyq.model.errors import FlyqError, UnknownApi, error_from_code
+from flyq.model.errors import FlyqError, error_from_code
 from flyq.model.messages.departures import DescribeDeparturesRequest
 from flyq.model.messages.offset import DescribeGroupsRequest
 from flyq.model.reports.departures import departure_document
@@ -24,8 +24,6 @@ async def departures_document(dispatch: RequestDispatcher, request: web.Request,
     message = DescribeDeparturesRequest([group])
     try:
         [found] = (await dispatch(request, apis.DESCRIBE_DEPARTURES, message, broker=info.coordinator))[0].groups
-    except UnknownApi:
-        return _unknown(f"broker {info.coordinator} is too old to keep departures")
     except FlyqError as error:
         return _unknown(error.message)
     if found.error:

@@ -34,9 +34,6 @@ class Unavailable:
         return not result.error
 
     def fields(self, **progress: object) -> dict[str, Any]:
-        """Return the fields that only a response that may be partial has: `unavailable` and those of `progress`.
-
-        Other pages must not gain fields, because older brokers would refuse them as the body of a POST.
-        """
+        """Return the fields that only a response that may be partial has: `unavailable` and those of `progress`."""
         rows = [{"partition": partition, "reason": reason} for partition, reason in sorted(self._reasons.items())]
         return {"unavailable": rows, **progress} if self._partial else {}

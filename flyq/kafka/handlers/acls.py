@@ -27,8 +27,7 @@ _PERMISSION_CHECK = s.AlterAclsRequest(validate_only=True)
 async def _existing_acls(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
     found, after = [], None
     while True:
-        # `extended` includes the ACLs for IDEMPOTENT_WRITE and for transactional ids.
-        page = await run_service(call, s.DescribeAclsRequest(after, extended=True), s.DescribeAclsResponse)
+        page = await run_service(call, s.DescribeAclsRequest(after), s.DescribeAclsResponse)
         # `to_binding` returns None for an ACL that Kafka cannot express.
         found += [(acl, binding) for acl in page.acls if (binding := to_binding(acl))]
         if not page.more:

@@ -16,8 +16,6 @@ MAX_LOGIN_MESSAGE = 32 * 1024
 """The size limit of an OAUTHBEARER message, in bytes: a token of 16 KiB, and as much for SASL extensions."""
 MISSING_KEY = "missing_key"
 """The detail of a refusal because the provider's keys, as the broker has fetched them, lack the token's key."""
-WITHDRAWN_KEY = "withdrawn_key"
-"""The detail of a refusal that follows from earlier fetches of the provider's keys, not from one for this token."""
 
 # -- authenticate (39) ------------------------------------------------------------------------------------
 
@@ -28,7 +26,7 @@ class AuthenticateRequest(Message):
     mechanism: Annotated[str, Meta(max_length=50)] = SCRAM
     data: Annotated[bytes, Meta(max_length=MAX_LOGIN_MESSAGE)] = b""
     max_delay_ms: Annotated[int, Meta(ge=0)] = 9_500
-    """How long the broker may delay a failure response. Clients up to 0.4.0 omit it, and wait 10 s by default."""
+    """How long the broker may delay a failure response. The default suits a client that waits 10 s."""
     fingerprint: Annotated[bytes, Meta(max_length=16)] = b""
     """Identifies the password in the second request, so that repeating a wrong one causes no lockout."""
 

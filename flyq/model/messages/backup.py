@@ -71,7 +71,7 @@ class ExportedGroup(Message):
 
     @property
     def has_pages(self) -> bool:
-        """Whether it has parked records, which releases before 0.5 would ignore."""
+        """Whether it has parked records."""
         return any(entry.share and entry.share.pages for entry in self.offsets)
 
 
@@ -81,7 +81,7 @@ class ClusterMetadata(Message):
     `brokers` is the number of brokers that can take new replicas. `broker_configs` are the topic defaults in the
     responding broker's config file, and `configs` are the cluster-wide topic defaults. `revocations` has the time of
     each user's last deletion, except for some up to `forgotten_ms`. `leader_epoch` is the highest of any partition;
-    releases before 0.9 omit it.
+    backups from before 0.9 lack it.
     """
 
     cluster_id: str
@@ -101,7 +101,7 @@ class ClusterMetadata(Message):
 
     @property
     def has_revocations(self) -> bool:
-        """Whether it records deleted users, which releases before 0.7 would ignore."""
+        """Whether it records deleted users."""
         return bool(self.revocations or self.forgotten_ms)
 
 
@@ -127,9 +127,8 @@ class ExportMetadataRequest(Message):
     For later pages, pass the `index` of the first page's response and ask the same broker, so that all pages show the
     same metadata (T12). With an `index` of 0, the page shows the latest metadata. `lineage_only` omits the page.
 
-    `parked` says that the client keeps the pages of share groups. Otherwise their progress is rewound (Q17).
-    `revocations` says that it keeps the record of deleted users. Otherwise the broker logs a warning.
-    `tiered` says that it knows the settings of tiered topics. Otherwise the export fails if there is such a topic.
+    `parked`, `revocations` and `tiered` are ignored. Clients set them, because brokers of 0.11.0 otherwise leave out
+    parked jobs, log a warning and refuse tiered topics.
     """
 
     page: Number = 0
@@ -170,7 +169,7 @@ class ExportMetadataResponse(Message):
     next_page: int = 0
     lineage: Lineage | None = None
     supported_level: int = 0
-    """The highest feature level that every broker supports. Releases before 0.5 omit it."""
+    """A feature level that every broker supports. Clients of 0.11.0 refuse some restores without it."""
     risks: RestoreRisks | None = None
     remote_store: bool = False
     """Whether the responding broker has `storage.remote_url`."""
@@ -216,7 +215,7 @@ class ExportRecordsResponse(PartitionResult):
 class RecordBackupRequest(Message):
     """Report that a backup was just completed, for the metric `flyq_last_backup_timestamp_seconds`.
 
-    `raise_feature_level` permits activating feature level 8 even if that prevents a rollback to an earlier release.
+    `raise_feature_level` is ignored. Clients set it, because a broker of 0.11.0 may otherwise record nothing.
     A standby passes the backup's `created_ms`, which is stored instead of the current time.
     """
 
@@ -227,7 +226,7 @@ class RecordBackupRequest(Message):
 
 
 class RecordBackupResponse(Message):
-    """`recorded` is false if the cluster is still below feature level 8."""
+    """`recorded` is always true here. Clients of 0.11.0 warn without it."""
 
     recorded: bool = False
 
@@ -269,7 +268,7 @@ class Opening(Message):
     Attributes:
         source_epoch: The highest known leader epoch of the source.
         source_ms: When the source had that epoch.
-        raise_feature_level: Permits feature level 13, even if that prevents a rollback.
+        raise_feature_level: Ignored. Clients set it, because a broker of 0.11.0 may otherwise skip no epochs.
         renamed: No client knows the topic from its source, so it keeps its epochs.
     """
 
@@ -309,8 +308,8 @@ class RestoreTopicResponse(Message):
 class StandbyUpdate(Message):
     """The marker, settings and partition count that a backup gives a standby topic.
 
-    With `backup_id`, the topic becomes an ordinary incomplete restore of that backup. `failover` raises the
-    feature level, so that it gets `ExportedTopic.failover`.
+    With `backup_id`, the topic becomes an ordinary incomplete restore of that backup. `failover` is ignored. A broker
+    of 0.11.0 may need it to give the topic `ExportedTopic.failover`.
     """
 
     marker: StandbyMarker

@@ -110,7 +110,7 @@ class DescribeBrokerResponse(Message):
         exposed: Whether clients on other machines can connect without encryption.
         fsync: How long flushes have taken since the broker started.
         loop_lag: How late the event loop has run scheduled callbacks since then.
-        recent_fsync: Like `fsync`, for the last 30 seconds; None from an older broker.
+        recent_fsync: Like `fsync`, for the last 30 seconds.
         recent_loop_lag: The same for `loop_lag`.
         reasons: Why the broker needs attention; empty if it is healthy.
         accelerator: Whether the optional compiled extension is in use.

@@ -106,7 +106,7 @@ class ApiVersionsResponse(Message):
     A frame's metadata is the encoded message, and its payload is the raw data that follows, such as record batches.
     `credential_expires_ms` is the wall clock time at which the connection's certificate, API token or previous password
     expires, or 0. `token_created_ms` is when its API token was created, or 0. `principal` is the connection's identity
-    so far, which brokers up to 0.7.0 leave empty.
+    so far.
     """
 
     apis: list[ApiRange]

@@ -14,9 +14,9 @@ class DescribeHistoryRequest(Message):
     """Requests the receiving broker's samples and events since `since_ms`.
 
     With `groups`, the broker also reports consumer lag in the partitions that it leads, which requires some log reads.
-    So does `dead_letters`. Unless `only_groups` is empty, it selects the groups; brokers before 0.7 ignore it.
+    So does `dead_letters`. Unless `only_groups` is empty, it selects the groups.
     `group_partitions` adds the response's field of that name for the same groups. Unless `last_ms` is 0, it replaces
-    `since_ms` with that long ago by the broker's own clock; brokers before 0.11 ignore it.
+    `since_ms` with that long ago by the broker's own clock.
     """
 
     since_ms: Id = 0
@@ -77,8 +77,8 @@ class JobCounts(Message):
         retrying: Jobs that await another delivery.
         dead: Jobs whose dead letter the broker has yet to write.
         at_limit: A partition has so many unfinished jobs that it delivers no new ones.
-        not_due: The `retrying` jobs whose backoff or due time has not passed. Brokers before 0.5 report 0.
-        scheduled: The `not_due` jobs that have used no attempt. Brokers before 0.6 report 0.
+        not_due: The `retrying` jobs whose backoff or due time has not passed.
+        scheduled: The `not_due` jobs that have used no attempt.
     """
 
     waiting: int = 0
@@ -102,11 +102,11 @@ class GroupTrend(Message):
         wait_ms: For a queue, the longest time that a job has been due without being delivered, unless the queue is
             catching up.
         retention_ratio: For a queue, the greatest fraction of its topic's retention that an unfinished job has used.
-        unscheduled_lag_ms: Like `lag_ms`, without a queue's scheduled jobs. Brokers before 0.6 omit it.
+        unscheduled_lag_ms: Like `lag_ms`, without a queue's scheduled jobs.
         uncommitted: The further partitions that `lag` covers: assigned ones without a committed offset.
-        statuses: A consumer group's `lag_status` by topic. If it is empty, as before 0.9, `lag_ms` decides.
+        statuses: A consumer group's `lag_status` by topic. If it is empty, `lag_ms` decides.
         unscheduled_ratio: `retention_ratio` without the scheduled jobs that are due in time, if that differs.
-        failed_attempts: A queue's failed attempts since its last success. None if that was recent, and before 0.10.
+        failed_attempts: A queue's failed attempts since its last success. None if that was recent.
     """
 
     group: bytes
@@ -140,7 +140,7 @@ class GroupPartitionReport(Message):
         urgent: That happened in the last hour, or the group has not run since.
         deleted_offsets: The offsets from the committed offset to the log start, unless this broker counted them.
         wait_seconds: How long the next record has waited, if that is too long and its timestamp does not show it.
-        notice: `unread`, `beyond-end` or `catching-up`. Each is only information. Brokers before 0.10 omit both.
+        notice: `unread`, `beyond-end` or `catching-up`. Each is only information.
     """
 
     group: bytes
@@ -175,7 +175,7 @@ class DescribeHistoryResponse(Message):
 
     `sample_ms` is the time between two samples, and `trend_ms` the time between two values of `GroupTrend.trend`.
     `offsets_left_out` counts the committed offsets that `groups` does not cover because of its size limit.
-    `group_partitions` has only the partitions with something to report, some twice. Brokers before 0.8 omit it.
+    `group_partitions` has only the partitions with something to report, some twice.
     `stopped_groups` comes with it, and names groups that have stopped but show no lag. Several brokers may name one.
     """
 

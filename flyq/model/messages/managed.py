@@ -40,7 +40,7 @@ class DescribeManagedResponse(Message):
 
 
 class AlterManagedRequest(Message):
-    """Remove keys, then add keys. This activates feature level 9."""
+    """Remove keys, then add keys."""
 
     add: ManagedKeys = b""
     remove: ManagedKeys = b""

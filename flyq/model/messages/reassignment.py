@@ -78,7 +78,10 @@ class ListReassignmentsResponse(Message):
 
 
 class SpreadCoordinatorsRequest(Message):
-    """Evens out the coordinators. Moving one needs feature level 12, or `raise_feature_level`."""
+    """Evens out the coordinators.
+
+    `raise_feature_level` is ignored. Clients set it, because a broker of 0.11.0 may otherwise refuse the request.
+    """
 
     raise_feature_level: bool = False
     timeout_ms: Millis = 30_000

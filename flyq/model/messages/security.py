@@ -103,7 +103,7 @@ class AlterUsersRequest(Message):
 
 
 class UserResult(Result):
-    """The result for one user. `revoked` says that a deletion was recorded, so earlier certificates stay refused."""
+    """The result for one user. `revoked` is true for every deletion. Clients of 0.11.0 warn without it."""
 
     name: str = ""
     revoked: bool = False
@@ -180,7 +180,7 @@ class TokenChange(Message):
     """A change to a token of `user`. Fields that are None stay unchanged.
 
     A new token needs `hash`, the SHA-256 hash of its secret. `lifetime_ms` counts from the cluster's time, and
-    overrides `expires_ms`. Brokers up to 0.6.0 ignore it, so send both.
+    overrides `expires_ms`.
     """
 
     change: Change
@@ -232,7 +232,7 @@ class AclInfo(Message):
 class DescribeAclsRequest(Message):
     """Lists ACLs in pages. `after` is the previous page's last ACL.
 
-    With `extended`, ACLs that older clients cannot decode are listed too; see `Acl.is_extended`.
+    `extended` is ignored. Without it, brokers of 0.11.0 omit the ACLs for IDEMPOTENT_WRITE and transactional ids.
     """
 
     after: AclInfo | None = None

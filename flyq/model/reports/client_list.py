@@ -8,7 +8,7 @@ from operator import attrgetter
 from msgspec import Struct
 from msgspec.structs import replace
 
-from flyq.model.errors import FlyqError, NotAuthorized, UnknownApi, UnknownTopic
+from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopic
 from flyq.model.messages.clients import MAX_LIMIT, ClientInfo, ClientTraffic, ListClientsRequest, ListClientsResponse
 
 _EXTRA_CLIENTS = 100
@@ -41,9 +41,6 @@ def merge_clients(results: Mapping[int, ListClientsResponse | FlyqError], limit:
     """Combine the brokers' responses. If there is none, raise the most specific of their errors."""
     responses = [result for result in results.values() if not isinstance(result, FlyqError)]
     errors = {broker: result for broker, result in results.items() if isinstance(result, FlyqError)}
-    for broker, error in errors.items():
-        if isinstance(error, UnknownApi):
-            errors[broker] = UnknownApi(f"broker {broker} does not support list_clients; upgrade it")
     if errors and not responses:
         raise max(errors.values(), key=lambda error: isinstance(error, NotAuthorized | UnknownTopic))
     parts: dict[tuple[str, ...], list[ClientInfo]] = {}

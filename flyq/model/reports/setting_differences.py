@@ -1,6 +1,6 @@
 """Compares the settings that brokers report, for `flyq doctor` and the dashboard. No I/O.
 
-A setting is compared among the brokers that report it, so an older broker causes no difference.
+A setting is compared among the brokers that report it, so a broker of another release causes no difference.
 """
 
 from __future__ import annotations

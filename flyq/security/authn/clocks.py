@@ -32,7 +32,7 @@ class Clocks(NamedTuple):
     Attributes:
         now_ms: The cluster's time.
         brokers_ms: The clock of each broker that is known, including this one's.
-        client_ms: The client's clock. Kafka clients and releases up to 0.6.0 do not send it.
+        client_ms: The client's clock. Kafka clients do not send it.
         steady_ms: What this broker's clock would show if it had not been set since the broker started.
     """
 

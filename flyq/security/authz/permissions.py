@@ -299,7 +299,7 @@ KAFKA_ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
     ResourceKind.GROUP: frozenset((Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)),
     ResourceKind.CLUSTER: frozenset((Operation.CREATE, Operation.IDEMPOTENT_WRITE)),
 }
-"""Further operations that Kafka defines for ACLs. Such ACLs need feature level 5.
+"""Further operations that Kafka defines for ACLs.
 
 An ACL whose operation is neither here nor in `ACL_OPERATIONS` has no effect.
 """

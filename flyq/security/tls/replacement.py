@@ -108,8 +108,6 @@ def follow(bundle: bytes, before: Authority, after: Authority) -> bytes:
 
 def reason_behind(authority: Authority, certificates: Sequence[CertificateInfo]) -> str:
     """Return why a broker with these certificates has not completed the last step, or ""."""
-    if not all(info.issuer for info in certificates):
-        return "must be upgraded first"
     for info in certificates:
         if info.problem:
             return f"cannot use its TLS files: {info.problem}"

@@ -106,19 +106,16 @@ async def test_only_expired_offsets_are_logged(client, caplog):
     assert "no unread records" in current[0] and current[1] == "INFO"
 
 
-@pytest.mark.lowest_level
 async def test_a_running_group_forgets_a_dropped_topic(client, groups):
     await client.admin.reset_group_offsets("g", {T: 1, OLD_0: 4, OLD_1: 0})
     async with client.consumer("t", group_id="g") as consumer:
         await consumer.getone()
-        level = (await client.admin.describe_cluster()).feature_level
         code, out, err = await groups("delete-offsets g old --dry-run")
         assert code == 0 and "old-0: would be deleted (committed 4, lag 6)" in out and "a lag of 6" in err
         for line, text in {"g old": "--yes", "g -y": "TOPIC", "g t -y": "subscribes", "x t -y": "no group"}.items():
             code, _, err = await groups(f"delete-offsets {line}")
             assert code and text in err, err
         assert set(await client.admin.group_offsets("g")) == {T, OLD_0, OLD_1}
-        assert (await client.admin.describe_cluster()).feature_level == level
         assert (await groups("delete-offsets g old -p 1 -y"))[0] == 0
         assert set(await client.admin.group_offsets("g")) == {T, OLD_0}
         assert (await groups("delete-offsets g -r .* -y"))[0] == 3

@@ -415,11 +415,9 @@ async def test_records_that_reuse_lost_offsets_are_delivered(tmp_path, join):
 
 
 @pytest.mark.slow
-@pytest.mark.lowest_level
 async def test_a_delayed_topic(broker, client, join):
     with pytest.raises(errors.InvalidConfig, match="LogAppendTime"):
         await client.admin.create_topics({"t": {"configs": {"share.delay.ms": 300}}})
-    assert broker.core.image.feature_level < 9
     configs = {"share.delay.ms": 300, "message.timestamp.type": "LogAppendTime"}
     await client.admin.create_topics({"t": {"configs": configs}})
     member, before = await join(broker), time.time()

@@ -53,7 +53,7 @@ async def test_refused_acls_cost_no_commands(tmp_path, monkeypatch):
     for n in range(40):
         wanted += binding(f"t{n}"), binding("a b"), binding("t", principal="ann"), binding("t", operation=9)
     async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
-        await raw.call(a.CreateAclsRequest([binding("t0")]))  # raises the feature level, after a dry run
+        await raw.call(a.CreateAclsRequest([binding("t0")]))  # the first request is slower
         commands.clear()
         results = (await raw.call(a.CreateAclsRequest([*wanted, binding("t0")]))).results
     assert [result.error_code for result in results] == [0, 42, 42, 42] * 30 + [42] * 40 + [0]

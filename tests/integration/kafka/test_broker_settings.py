@@ -1,6 +1,5 @@
 """The listener's settings, and how DescribeConfigs reports them."""
 
-import pytest
 from msgspec.structs import replace
 
 from flyq.app.config import KafkaSection
@@ -29,9 +28,8 @@ async def test_the_minimum_session_timeout_is_configurable(tmp_path):
         assert (await values(raw, BROKER, "1"))["group.min.session.timeout.ms"] == "500"
 
 
-@pytest.mark.lowest_level
-async def test_replacing_the_defaults_skips_settings_above_the_feature_level(tmp_path):
-    """AlterConfigs resets every setting that it omits, including those that an upgraded cluster cannot store yet."""
+async def test_the_defaults_can_be_replaced_with_none(tmp_path):
+    """AlterConfigs resets every setting that it omits."""
     async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
         [result] = (await raw.call(AlterConfigsRequest([ResourceValues(BROKER, "")]))).responses
     assert (result.error_code, result.error_message) == (Code.NONE, None)

@@ -116,9 +116,7 @@ async def test_nothing_is_stored_that_cannot_be_enforced(clients):
     assert await admin.describe_quotas() == {}
 
 
-@pytest.mark.lowest_level
-async def test_only_new_subjects_raise_the_feature_level(clients):
-    _, raw, broker = clients
-    for entity, level in (({"user": "ann"}, 2), ({"client-id": "x"}, 6)):
+async def test_users_and_client_ids_can_have_a_quota(clients):
+    _, raw, _ = clients
+    for entity in {"user": "ann"}, {"client-id": "x"}:
         assert await alter(raw, entry(entity, producer_byte_rate=2048)) == [0]
-        assert broker.core.image.feature_level == level

@@ -141,7 +141,7 @@ async def test_a_batch_that_was_refused_by_a_follower_is_not_a_retry(
         monkeypatch.undo()
         raise NotLeader
 
-    await write(raw, batch(b"raises the feature level"))
+    await write(raw, batch(b"first"))
     monkeypatch.setattr(Partition, "produce", refuse_once)
     first, second = (batch(b"a", producer=(7, 0, sequence)) for sequence in range(2))
     assert await write(raw, second) == [(6, -1)]
@@ -173,7 +173,7 @@ async def test_a_batch_does_not_overtake_a_refused_one(
         monkeypatch.undo()
         raise NotEnoughReplicas
 
-    await write(raw, batch(b"raises the feature level"), topic=topic)
+    await write(raw, batch(b"first"), topic=topic)
     monkeypatch.setattr(Partition, "produce", refuse_once)
     batches = [batch(b"a", producer=(7, 0, sequence)) for sequence in range(5, 8)]
     assert await write(raw, *batches, topic=topic) == [(19, -1)] * 3

@@ -18,7 +18,6 @@ from flyq.kafka.tables import group_admin as a
 from flyq.kafka.tables import group_offsets as o
 from flyq.kafka.tables import groups as g
 from flyq.model.errors import GroupHasMembers, InvalidConfig, InvalidSessionTimeout
-from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 from tests.support.clusters.cluster import TIMEOUT
 from tests.support.kafka.admin_requests import JOIN
 from tests.support.kafka.listener import RawClient, kafka_broker, raw_client
@@ -259,12 +258,10 @@ async def test_emptied_group_is_listed_described_and_deleted(client: flyq.Client
     assert [(await raw.call(a.DeleteGroupsRequest(["g"]))).results[0].error_code for _ in range(2)] == [0, 69]
 
 
-@pytest.mark.lowest_level
 async def test_group_is_configured_before_it_exists(client: flyq.Client, raw: RawClient) -> None:
     await client.admin.alter_group("g", remove=["max.members"])
     with pytest.raises(InvalidConfig):
         await client.admin.alter_group("g", {"max.members": 0})
-    assert (await client.admin.describe_cluster()).feature_level < UNUSED_GROUPS_LEVEL
     await client.admin.alter_group("g", {"heartbeat.interval.ms": 200})
     assert (await client.admin.describe_groups(["g"]))[b"g"].configs == {"heartbeat.interval.ms": "200"}
     assert (await raw.call(CONSUMER_JOIN)).heartbeat_interval_ms == 200

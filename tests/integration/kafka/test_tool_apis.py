@@ -12,7 +12,6 @@ from flyq.kafka.tables import quorum as q
 from flyq.kafka.tables import reassignments as m
 from flyq.kafka.tables import replicas as r
 from flyq.kafka.tables import topics as t
-from flyq.kafka.tables.handshake import ApiVersionsRequest, FinalizedFeature
 from flyq.kafka.tables.produce import InitProducerIdRequest
 from flyq.model.broker_config import FOLLOWER_RATE, FOLLOWER_REPLICAS, LEADER_RATE, LEADER_REPLICAS
 from tests.support.kafka.admin_requests import QUORUM, alter, codes, values
@@ -28,12 +27,6 @@ async def raw(tmp_path):
         yield client
 
 
-async def level(raw):
-    features = (await raw.call(ApiVersionsRequest())).finalized_features
-    assert FinalizedFeature("group.version", 1, 1) in features
-    return next(feature.max_version_level for feature in features if feature.name == "flyq.feature.level")
-
-
 async def move_directory(raw, path, topic, *partitions):
     request = r.AlterReplicaLogDirsRequest([r.TargetDir(path, [r.MovedTopic(topic, partitions)])])
     return codes((await raw.call(request)).results[0].partitions)
@@ -43,16 +36,13 @@ async def producers(raw, topic="t", partition=0):
     return (await raw.call(r.DescribeProducersRequest([r.ProducersQuery(topic, [partition])]))).topics[0].partitions[0]
 
 
-@pytest.mark.lowest_level
 async def test_throttles_are_set_read_and_cleared(raw):
     assert await alter(raw, BROKER, "1", (LEADER_RATE, 1, None)) == 0
     assert await alter(raw, BROKER, "1", (LEADER_RATE, 0, "5"), dry=True) == 0
     assert await alter(raw, BROKER, "1", (LEADER_RATE, 0, "-5")) == 40
     assert await alter(raw, BROKER, "", (LEADER_RATE, 0, "5"), ("log.roll.ms", 0, "x")) == 40
-    assert await level(raw) < 6
     assert await alter(raw, BROKER, "", (LEADER_RATE, 0, "5"), (FOLLOWER_RATE, 0, "6"), ("log.roll.ms", 0, "9000")) == 0
     assert await alter(raw, BROKER, "1", (LEADER_RATE, 0, "7")) == 0
-    assert await level(raw) == 6
     assert await values(raw, BROKER, "") == {LEADER_RATE: "5", FOLLOWER_RATE: "6", "log.roll.ms": "9000"}
     assert await values(raw, BROKER, "1", 2) == {LEADER_RATE: "7"}
     for name, remaining in (("1", "5"), ("", str(2**63 - 1))):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -24,6 +23,7 @@ from flyq.kafka.tables import transactions as t
 from flyq.kafka.tables.group_offsets import TopicQuery
 from flyq.kafka.tables.handshake import ApiVersionsRequest
 from flyq.model.errors import OutcomeUnknown
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.security import Acl, Operation, ResourceKind
 from tests.kafka_compat.results import load_recording
 from tests.kafka_compat.scenarios import SCENARIOS, run_scenario
@@ -192,15 +192,11 @@ async def test_an_isolated_broker_sends_the_producer_elsewhere(raw: RawClient, m
     assert (await raw.call(commit)).error_code == 16
 
 
-async def test_kip_890_is_finalized_once_every_broker_has_transactions(
-    raw: RawClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def finalized() -> dict[str, int]:
-        return {f.name: f.max_version_level for f in (await raw.call(ApiVersionsRequest())).finalized_features}
-
-    assert (await finalized())["transaction.version"] == 2
-    monkeypatch.setattr("flyq.kafka.apis.TRANSACTIONS_LEVEL", sys.maxsize)
-    assert "transaction.version" not in await finalized()
+async def test_the_newer_protocols_are_finalized(raw: RawClient) -> None:
+    response = await raw.call(ApiVersionsRequest())
+    expected = {"flyq.feature.level": HIGHEST_LEVEL, "group.version": 1, "share.version": 2, "transaction.version": 2}
+    assert {feature.name: feature.max_version_level for feature in response.finalized_features} == expected
+    assert {feature.name: feature.max_version for feature in response.supported_features} == expected
 
 
 @pytest.mark.slow

@@ -13,8 +13,7 @@ import flyq
 from flyq.broker.monitoring.groups import lag
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import list_offsets as kafka
-from flyq.model.errors import CorruptLog, NotAvailable, OffsetOutOfRange, UnsupportedVersion
-from flyq.model.messages import backup as b
+from flyq.model.errors import CorruptLog, NotAvailable, OffsetOutOfRange
 from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
@@ -242,11 +241,6 @@ async def test_a_backup_has_the_history_and_stays_incremental(rig, monkeypatch, 
     assert (await back_up(rig.client, tmp_path / "backup"))[0] > 1_000_000
     rig.stall(monkeypatch)
     assert (await back_up(rig.client, tmp_path / "backup"))[0] == 0
-
-
-async def test_an_older_client_is_told_to_upgrade_before_its_backup_fails(rig):
-    with pytest.raises(UnsupportedVersion, match=r"topic cold uses tiered storage.*upgrade"):
-        await rig.cold.call(apis.EXPORT_METADATA, b.ExportMetadataRequest(parked=True, revocations=True))
 
 
 async def test_only_topics_of_dead_letters_are_downloaded_to_count_them(rig):

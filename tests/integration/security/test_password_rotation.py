@@ -81,7 +81,6 @@ async def test_plaintext_logins_and_cookies(secure):
         assert logins.check_password("ann", "old") is None
 
 
-@pytest.mark.lowest_level
 async def test_mistakes_change_nothing(secure):
     async with secure.connect() as client:
         admin = client.admin
@@ -103,7 +102,7 @@ async def test_mistakes_change_nothing(secure):
             request = s.RotatePasswordRequest("ann", *other_salts, 1000)
             await connection.call(apis.ROTATE_PASSWORD, request, s.RotatePasswordResponse, timeout=20)
         after = secure.broker.core.image
-        assert (after.security, after.feature_level) == (before.security, before.feature_level)
+        assert after.security == before.security
 
 
 @pytest.mark.parametrize("text", ["7", "86400", "0s", "-1d", "6M", "400d", "", "soon"])

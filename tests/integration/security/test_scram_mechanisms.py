@@ -56,7 +56,6 @@ async def test_a_replaced_password_works_with_neither_mechanism(secure):
 
 
 @pytest.mark.parametrize("mechanism", BITS)
-@pytest.mark.lowest_level
 async def test_salts_of_any_length_up_to_the_limit(secure, mechanism):
     async def alter(size):
         salted = hashlib.pbkdf2_hmac(f"sha{BITS[mechanism]}", b"p%d" % size, bytes(size), 4096)
@@ -66,10 +65,8 @@ async def test_salts_of_any_length_up_to_the_limit(secure, mechanism):
     async with raw_client(secure.broker.kafka_address, secure.tls) as raw:
         await log_in(raw, 256, "admin", secure.admin_login.password)
         assert [await alter(size) for size in (8, 64, 513)] == [0, 0, 93]
-        assert secure.broker.core.image.feature_level < 9
         for size in (0, 512, 4):
             assert await alter(size) == 0 and await accepted(secure, f"p{size}") == [BITS[mechanism]]
-        assert secure.broker.core.image.feature_level == 9
     view = secure.broker.core.image.security
     assert security_from(msgspec.convert(security_fields(view), SecurityRow)).users == view.users
     await secure.broker.stop()

@@ -150,7 +150,7 @@ class Service:
             return messages.TransactionResponse(request.producer_id, request.producer_epoch)
         operation = self._operation(request, seen)
         if isinstance(operation, commands.EndTransaction):
-            operation = decisions.with_announcement(node.image, operation, announced)
+            operation = decisions.with_announcement(operation, announced)
         result = yield self.submit(operation, attempt)
         if result is None:
             return OutcomeUnknown()

@@ -164,7 +164,7 @@ class AdminBrokers:
 def make_pipeline(cluster: ClusterContext, logs: LogContext) -> Pipeline:
     """The real request path, without quotas or an audit log."""
     auditor = Auditor(cluster.image, lambda event: None, lambda text, principal: None, {})
-    proposer = TransactionProposer(lambda command: cluster.consensus.propose(command), cluster.image, cluster.wall_ms)
+    proposer = TransactionProposer(lambda command: cluster.consensus.propose(command), cluster.wall_ms)
     transactions = Transactions(proposer, TransactionChanges(), TransactionActivity(lambda: 0.0, lambda: True))
     services = BrokerServices(cluster, logs, Quotas(), auditor, transactions=transactions)
     return Pipeline(services, cluster, logs.response_size_limit)

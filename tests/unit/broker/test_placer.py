@@ -23,9 +23,9 @@ def apply(image, *commands):
     return image
 
 
-def cluster(*commands, level=6):
-    brokers = [c.RegisterBroker(n, 1, b"n" * 8, {}, level=level) for n in (1, 2, 3)]
-    return apply(MetadataImage("c"), *brokers, *commands)
+def cluster(*commands):
+    brokers = [c.RegisterBroker(n, 1, b"n" * 8, {}, level=13) for n in (1, 2, 3)]
+    return apply(MetadataImage("c"), *brokers, c.SetFeatureLevel(13), *commands)
 
 
 def replicas(image, *commands):
@@ -36,7 +36,7 @@ def replicas(image, *commands):
 
 @pytest.mark.parametrize("fault", [DOWN, FULL])
 def test_an_unusable_broker_is_only_a_required_follower(fault):
-    image = cluster(c.SetFeatureLevel(6), c.CreateTopic("old", 1, 2), fault)
+    image = cluster(c.CreateTopic("old", 1, 2), fault)
     two, three = replicas(image, c.CreateTopic("a", 6, 2), c.CreateTopic("b", 6, 3))
     assert Counter(map(tuple, two)) == {(1, 3): 3, (3, 1): 3}
     assert Counter(map(tuple, three)) == {(1, 3, 2): 3, (3, 1, 2): 3}
@@ -47,19 +47,17 @@ def test_concurrent_topics_start_on_different_brokers():
     assert replicas(cluster(DOWN), *(c.CreateTopic(name, 1, 1) for name in "abc")) == [[[1]], [[3]], [[1]]]
 
 
-def test_the_feature_level_is_not_needed_without_cause():
+def test_healthy_brokers_get_the_default_placement():
     assert replicas(cluster(), c.CreateTopic("t", 3, 1)) == [UNSET]
-    assert replicas(cluster(DOWN), c.CreateTopic("t", 3, 3)) == [UNSET]
-    assert replicas(cluster(DOWN, level=4), c.CreateTopic("t", 3, 1)) == [UNSET]
 
 
 @pytest.mark.parametrize(
     ("fault", "min_insync", "used"), [(DOWN, "1", True), (DOWN, "2", True), (DOWN, "3", False), (FULL, "2", False)]
 )
 def test_a_stopped_broker_keeps_its_rack_in_use_if_writes_are_possible(fault, min_insync, used):
-    brokers = [c.RegisterBroker(n, 1, b"n" * 8, {}, rack, level=6) for n, rack in enumerate("abca", 1)]
+    brokers = [c.RegisterBroker(n, 1, b"n" * 8, {}, rack, level=13) for n, rack in enumerate("abca", 1)]
     configs = {"min.insync.replicas": min_insync}
-    image = apply(MetadataImage("c"), *brokers, c.SetFeatureLevel(6), c.CreateTopic("old", 1, 3, configs), fault)
+    image = apply(MetadataImage("c"), *brokers, c.SetFeatureLevel(13), c.CreateTopic("old", 1, 3, configs), fault)
     for placed in replicas(
         image, c.CreateTopic("t", 6, 3, configs), c.AddPartitions(image.topic("old").topic_id, 7, 1)
     ):
@@ -71,9 +69,9 @@ def test_an_invalid_setting_is_left_to_the_controller():
 
 
 def in_racks(racks, *commands):
-    brokers = [c.RegisterBroker(n, 1, b"n" * 8, {}, rack, level=6) for n, rack in enumerate(racks, 1)]
+    brokers = [c.RegisterBroker(n, 1, b"n" * 8, {}, rack, level=13) for n, rack in enumerate(racks, 1)]
     added = [command for broker in brokers[3:] for command in (c.AddBroker(broker.broker_id), broker)]
-    return apply(MetadataImage("c"), *brokers[:3], c.SetFeatureLevel(6), *added, *commands)
+    return apply(MetadataImage("c"), *brokers[:3], c.SetFeatureLevel(13), *added, *commands)
 
 
 @pytest.mark.parametrize("faults", [(), (DOWN,)])

@@ -22,7 +22,7 @@ def test_only_objects_that_end_at_the_start_or_below_are_removed(start, count):
 
 @pytest.fixture
 def cluster():
-    made = MetadataCluster.at_level(13)
+    made = MetadataCluster()
     made.do(RecordRemoteStore("a" * 32))
     made.create(remote_storage_enable="true")
     made.proposed.clear()

@@ -8,7 +8,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.errors import InvalidConfig
-from flyq.model.feature_levels import SHARE_GROUPS_LEVEL
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.topic_config import (
     TIERED_FIELDS,
@@ -86,7 +85,7 @@ def test_description_says_where_a_value_comes_from() -> None:
     described = describe_config(broker={"segment.ms": "7", "flush.ms": "9"}, topic={"segment.ms": "5"})
     assert described["segment.ms"] == ("5", "topic")
     assert described["flush.policy"] == ("group", "default")
-    assert list(described) == [k for k, row in TOPIC_CONFIG_KEYS.items() if row.feature_level < SHARE_GROUPS_LEVEL]
+    assert list(described) == [key for key in TOPIC_CONFIG_KEYS if not key.startswith(("share.", "errors."))]
     assert describe_config(topic={"share.delay.ms": "5"})["share.delay.ms"] == ("5", "topic")
 
 

@@ -421,7 +421,7 @@ def _leading_parts(parts: Iterable[Part], max_bytes: int) -> list[Part]:
         if selected and (part.error or max_bytes < 0):
             break
         if part.error:
-            # The error must be `CorruptLog`: only after that error do older FlyQ clients skip to the offset "next".
+            # The error must be `CorruptLog`: only after that error do FlyQ clients skip to the offset "next".
             raise CorruptLog(
                 f"offsets {part.base_offset} to {part.next_offset - 1} cannot be converted to the client's record "
                 f"format: {part.error}",

@@ -45,8 +45,8 @@ class Broker {
       ["In sync", row.in_sync === row.replicas ? "all" : state("warn", `${count(row.in_sync)} of ${count(row.replicas)}`)],
       ...(about ? [
         ["Disk free", about.disk_total > 0 ? `${bytes(about.disk_free)} of ${bytes(about.disk_total)}` : "–"],
-        ["Flush p99", p99(about.recent_fsync ?? about.fsync)],
-        ["Event loop lag p99", p99(about.recent_loop_lag ?? about.loop_lag)],
+        ["Flush p99", p99(about.recent_fsync)],
+        ["Event loop lag p99", p99(about.recent_loop_lag)],
         ["Memory", bytes(about.resident_bytes)],
         ["Connections", count(about.connections)],
         ["Started", formatTime(about.started_ms)],

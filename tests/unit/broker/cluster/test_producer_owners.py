@@ -11,21 +11,18 @@ import pytest
 
 from flyq.broker.cluster.producer_owners import check_owner, owned_producer_number, producer_id_for
 from flyq.broker.services.writes.producer_ids import ProducerIds, init_producer_id
-from flyq.metadata.commands.commands import RegisterBroker, encode_command
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FencedProducer, InvalidRequest
-from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL, SECURITY_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.model.security import SecurityView
 from flyq.protocol import apis
 from flyq.protocol.request import Request
-from flyq.raft.interfaces import Applied
+from tests.support.metadata.cluster import MetadataCluster
 
 NAMED = SecurityView(enabled=True, secret=b"s" * 32, index=1)
-OPEN = MetadataImage("c", feature_level=PRODUCER_OWNERS_LEVEL)
-SECURE = MetadataImage("c", feature_level=PRODUCER_OWNERS_LEVEL, security=NAMED)
+OPEN = MetadataImage("c")
+SECURE = MetadataImage("c", security=NAMED)
 
 
 def batches(*producer_ids: int) -> Any:
@@ -58,33 +55,9 @@ def test_without_principals_ids_have_no_owner() -> None:
     check_owner(batches(5, producer_id_for(6, "User:ann", SECURE)), "anonymous", OPEN)
 
 
-class Consensus:
-    """Applies at once."""
-
-    def __init__(self, *levels: int) -> None:
-        self.machine = MetadataMachine("c")
-        for number, level in enumerate(levels, 1):
-            self.register(number, level)
-        image = self.machine.image.with_feature_level(self.machine.image.index, SECURITY_LEVEL)
-        self.machine.image = image.with_security(image.index, NAMED)
-
-    def register(self, number: int, level: int, incarnation: int = 1) -> None:
-        self.apply(encode_command(RegisterBroker(number, incarnation, bytes(8), {}, level=level)))
-
-    def apply(self, command: bytes) -> Applied:
-        index = self.machine.image.index + 1
-        return Applied(index, self.machine.apply(index, command))
-
-    async def propose(self, command: bytes) -> Applied:
-        return self.apply(command)
-
-
-async def test_ids_have_owners_once_every_broker_supports_them(
-    world: Any, make_request: Callable[..., Request]
-) -> None:
-    """An upgrade, broker by broker: until its end ids are what older brokers understand."""
-    consensus = world.cluster.consensus = Consensus(PRODUCER_OWNERS_LEVEL, SECURITY_LEVEL)
-    world.configure(image=lambda: consensus.machine.image)
+async def test_ids_have_owners_once_access_control_is_enabled(world: Any, make_request: Callable[..., Request]) -> None:
+    consensus = world.cluster.consensus = MetadataCluster()
+    world.configure(image=lambda: consensus.image)
     handler = partial(init_producer_id, world.cluster, ProducerIds(world.cluster))
 
     async def init_producer(*identity: int, user: str = "ann") -> tuple[int, int]:
@@ -93,14 +66,14 @@ async def test_ids_have_owners_once_every_broker_supports_them(
         response: Any = (await handler(request)).message
         return response.producer_id, response.producer_epoch
 
-    assert await init_producer() == (0, 0)
-    check_owner(batches(0), "User:bob", consensus.machine.image)
-    consensus.register(2, PRODUCER_OWNERS_LEVEL, incarnation=2)
-    assert await init_producer(0, 0) == (producer_id_for(1, "User:ann", SECURE), 0), (
+    unowned, _ = await init_producer()
+    check_owner(batches(unowned), "User:bob", consensus.image)
+    consensus.machine.image = consensus.image.with_security(consensus.index, NAMED)
+    assert await init_producer(unowned, 0) == (producer_id_for(1, "User:ann", SECURE), 0), (
         "an id without an owner is replaced"
     )
     with pytest.raises(FencedProducer):
-        check_owner(batches(0), "User:ann", consensus.machine.image)
+        check_owner(batches(unowned), "User:ann", consensus.image)
     own = producer_id_for(1, "User:ann", SECURE)
     assert await init_producer(own, 0) == (own, 1)
     assert await init_producer(own, 0, user="bob") == (producer_id_for(2, "User:bob", SECURE), 0)

@@ -233,7 +233,7 @@ async def test_leadership_returns_to_the_preferred_replicas(cluster: MetadataClu
 @pytest.mark.parametrize("dry_run", [False, True])
 @pytest.mark.parametrize("disk", ["full", "stalled"])
 async def test_an_impaired_broker_is_not_elected(world: Any, send_request: Any, disk: str, dry_run: bool) -> None:
-    cluster = MetadataCluster.at_level(6)
+    cluster = MetadataCluster()
     world.configure(image=lambda: cluster.image)
     world.cluster.consensus = cluster
     topic = cluster.create()

@@ -12,7 +12,6 @@ from flyq.broker.services.admin.security import SecurityController
 from flyq.metadata.commands.security_commands import CreateToken, CreateUser, Scram
 from flyq.metadata.controller.security import EXPIRED_TOKEN_RETENTION_MS
 from flyq.model.errors import BrokerUnreachable, InvalidRequest, UnknownUser
-from flyq.model.feature_levels import HIGHEST_LEVEL, REVOCATION_LEVEL
 from flyq.model.messages import security as s
 from tests.support.clock import ManualClock
 from tests.support.metadata.cluster import MetadataCluster
@@ -29,9 +28,7 @@ class Brokers:
     """Broker 1 of a cluster with the user `ann`. It handles the requests, and each machine has its own clock."""
 
     def __init__(self, world: Any, count: int) -> None:
-        self.metadata = MetadataCluster.at_level(REVOCATION_LEVEL - 1, count)
-        for broker in range(1, count + 1):
-            self.metadata.register(broker, level=HIGHEST_LEVEL)
+        self.metadata = MetadataCluster(count)
         self.metadata.do(CreateUser("ann", 0, Scram(bytes(16), 4096, bytes(32), bytes(32))))
         self.clocks = {name: ManualClock() for name in ("client", 1, 2, 3)}
         self.unreachable: set[int] = set()
@@ -55,18 +52,18 @@ class Brokers:
         change, client_ms = s.UserChange(kind, name), self.clocks["client"].wall_ms()
         return await self.security.change_user(change, self._deadline, dry_run=dry_run, client_ms=client_ms)
 
-    async def token(self, kind: s.Change, lifetime_ms: int | None = HOUR, *, is_released: bool = False) -> int:
+    async def token(self, kind: s.Change, lifetime_ms: int | None = HOUR, *, without_clock: bool = False) -> int:
         change = s.TokenChange(kind, "ann", NEW, bytes(32), lifetime_ms=lifetime_ms)
-        client_ms = None if is_released else self.clocks["client"].wall_ms()
+        client_ms = None if without_clock else self.clocks["client"].wall_ms()
         await self.security.change_token(change, self._deadline, client_ms=client_ms)
         return self.security.view.tokens[NEW].expires_ms
 
-    async def rotate(self, *, is_released: bool = False) -> int:
+    async def rotate(self, *, without_clock: bool = False) -> int:
         scram, sha512 = (
             s.Scram(bytes(16), 4096, b"k" * 32, bytes(32)),
             s.ScramSha512(b"s" * 16, 4096, *[bytes(64)] * 2),
         )
-        client_ms = None if is_released else self.clocks["client"].wall_ms()
+        client_ms = None if without_clock else self.clocks["client"].wall_ms()
         request = s.RotatePasswordRequest("ann", scram, sha512, HOUR, client_ms=client_ms)
         await self.security.rotate_password(request, self._deadline)
         return self.security.view.users["ann"].previous_expires_ms
@@ -91,7 +88,7 @@ async def start(world: Any):
 async def test_three_brokers_ignore_one_wrong_clock(start, wrong, error_ms) -> None:
     brokers = start(3, wrong, error_ms)
     ends = [await brokers.token(CREATE), await brokers.token(ALTER), await brokers.rotate()]
-    assert [*ends, await brokers.rotate(is_released=True)] == pytest.approx([NOW + HOUR] * 4, abs=PRECISION)
+    assert [*ends, await brokers.rotate(without_clock=True)] == pytest.approx([NOW + HOUR] * 4, abs=PRECISION)
     assert brokers.cluster_clock.wall_ms() == pytest.approx(NOW, abs=PRECISION)
     await brokers.user(DELETE)
     expected = NOW + ERROR if (wrong, error_ms) == ("client", ERROR) else NOW
@@ -125,23 +122,23 @@ async def test_a_small_difference_gives_the_earlier_end(start, wrong, error_ms) 
 
 
 async def test_a_released_client_works_with_one_broker(start) -> None:
-    assert await start(1).rotate(is_released=True) == NOW + HOUR
+    assert await start(1).rotate(without_clock=True) == NOW + HOUR
 
 
 async def test_the_client_decides_between_two_brokers(start) -> None:
     brokers = start(2, 2, ERROR)
     with pytest.raises(InvalidRequest, match="behind another broker's"):
-        await brokers.rotate(is_released=True)
+        await brokers.rotate(without_clock=True)
     assert await brokers.rotate() == NOW + HOUR
 
 
-@pytest.mark.parametrize("is_released", [False, True])
+@pytest.mark.parametrize("without_clock", [False, True])
 @pytest.mark.parametrize("count", [1, 2, 3])
-async def test_a_fast_broker_removes_only_tokens_that_are_really_old(start, count, is_released) -> None:
+async def test_a_fast_broker_removes_only_tokens_that_are_really_old(start, count, without_clock) -> None:
     brokers = start(count, 1, ERROR)
     brokers.metadata.do(CreateToken("c" * 16, "ann", bytes(32), 0, NOW - EXPIRED_TOKEN_RETENTION_MS - HOUR))
     brokers.metadata.do(CreateToken(OLD, "ann", bytes(32), 0, NOW + HOUR))
-    await brokers.token(CREATE, lifetime_ms=None, is_released=is_released)
+    await brokers.token(CREATE, lifetime_ms=None, without_clock=without_clock)
     assert brokers.security.view.tokens.keys() == {OLD, NEW}
 
 
@@ -177,18 +174,12 @@ async def test_the_clocks_of_unreachable_brokers_count_for_a_while(start) -> Non
     assert (await brokers.cluster_clock.read(None)).now_ms == brokers.clocks[1].wall_ms()
 
 
-async def test_a_deletion_is_recorded_once_every_broker_can(start, caplog) -> None:
+async def test_only_a_real_deletion_is_recorded(start) -> None:
     brokers = start(3)
-    brokers.metadata.register(3, level=REVOCATION_LEVEL - 1)
-    assert not await brokers.user(DELETE, dry_run=True) and not await brokers.user(DELETE)
-    assert not brokers.security.view.users and not brokers.security.view.revocations
-    assert "user ann: brokers older than FlyQ 0.7" in caplog.text
-    brokers.metadata.register(3, level=REVOCATION_LEVEL)
     with pytest.raises(UnknownUser):
-        await brokers.user(DELETE)
-    await brokers.user(CREATE)
+        await brokers.user(DELETE, "bob")
     assert await brokers.user(DELETE, dry_run=True)
-    assert brokers.metadata.image.feature_level < REVOCATION_LEVEL
+    assert brokers.security.view.users and not brokers.security.view.revocations
     assert await brokers.user(DELETE) and brokers.security.view.revocations == {"ann": NOW}
 
 

@@ -8,13 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.writes import early_writes
 from flyq.broker.services.writes.early_writes import EarlyWrites, TransactionMetadata
 from flyq.broker.services.writes.produce import ProduceHandler
 from flyq.broker.transactions.changes import TransactionChanges
 from flyq.metadata.commands.transaction_commands import AbortTransaction, AddToTransaction, OperationResult
-from flyq.metadata.image.image import MetadataImage
 from flyq.model import errors as e
 from flyq.model.messages import core as m
 from flyq.model.request import Reply
@@ -47,7 +45,7 @@ class Rig:
         self.early_writes = EarlyWrites(
             TransactionMetadata(lambda: self.image, self._barrier, self._add, self.changes.wait)
         )
-        self._handler = ProduceHandler(world.logs, KafkaLevel(world.cluster), self.early_writes)
+        self._handler = ProduceHandler(world.logs, self.early_writes)
         self._make_request = make_request
 
     def catch_up(self) -> None:
@@ -276,9 +274,3 @@ async def test_a_transaction_that_ends_during_the_delay_refuses_the_write(rig, p
     rig.cluster.init()
     rig.catch_up()
     assert await codes(reply) == [e.FencedProducer.code] and rig.written() == []
-
-
-async def test_no_command_is_proposed_below_the_feature_level(rig):
-    rig.image = rig.cluster.machine.image = MetadataImage("c")
-    assert await codes(rig.send(batch((b"t", 1, 0)), add_partitions=True)) == [e.UnknownTransactionalId.code]
-    assert rig.calls == ["barrier"]

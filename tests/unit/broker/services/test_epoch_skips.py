@@ -8,7 +8,6 @@ from flyq.model.errors import InvalidRequest
 from flyq.model.messages.backup import Opening
 from flyq.model.restored_epochs import opening_epoch
 from tests.support.metadata.cluster import MetadataCluster
-from tests.support.transactions.metadata import TransactionCluster
 
 NOW, HOUR = 1_800_000_000_000, 3_600_000
 CLOSED = {"restore_backup_id": "a" * 16, "restore_incomplete": "true"}
@@ -25,41 +24,20 @@ def test_a_wrong_clock_leaves_room_for_the_next_restore(clock):
     assert 20_000_000 < first < opening_epoch(first, clock, NOW) < c.MAX_SKIPPED_EPOCH
 
 
-@pytest.mark.parametrize(
-    ("level", "facts", "expected"),
-    [
-        (5, "", 9),
-        (5, "restarted", None),
-        (5, "mixed", None),
-        (12, "restarted mixed consent", 12),
-        (12, "restarted used", None),
-        (12, "restarted used consent", 13),
-        (13, "restarted used", 13),
-    ],
-)
-def test_a_skip_ends_no_rollback_without_consent(level, facts, expected):
-    cluster = MetadataCluster(0)
-    for broker in (1, 2, 3) * (1 + ("restarted" in facts)):
-        cluster.register(broker, level=12 if "mixed" in facts and broker == 3 else 13)
-    cluster.do(c.SetFeatureLevel(level))
-    live = cluster.create("live") if "used" in facts else None
-    topic, opening = cluster.create(**CLOSED), Opening(raise_feature_level="consent" in facts)
-    cluster.create("automatic")
-    skip = choose_skip(cluster.image, topic, opening, NOW)
-    assert (skip and max(level, skip.level)) == expected
-    if skip:
-        if skip.level > level:
-            cluster.do(c.SetFeatureLevel(skip.level))
-        cluster.do(skip.command)
-        state, before = cluster.state(), topic.partitions[0]
-        assert state.leader_epoch == state.recovery_epoch == opening_epoch(-1, 0, NOW)
-        assert (state.leader, state.isr, state.data_loss_possible) == (before.leader, before.isr, False)
-        assert cluster.image.topic("live") == live
-        assert choose_skip(cluster.image, cluster.image.topic("orders"), opening, NOW + HOUR) is None
+def test_a_skip_changes_only_the_epochs_of_the_restored_topic():
+    cluster = MetadataCluster()
+    live, topic = cluster.create("live"), cluster.create(**CLOSED)
+    assert choose_skip(topic, Opening(renamed=True), NOW) is None
+    cluster.do(choose_skip(topic, Opening(), NOW))
+    state, before = cluster.state(), topic.partitions[0]
+    assert state.leader_epoch == state.recovery_epoch == opening_epoch(-1, 0, NOW)
+    assert (state.leader, state.isr, state.data_loss_possible) == (before.leader, before.isr, False)
+    assert cluster.image.topic("live") == live
+    assert choose_skip(cluster.image.topic("orders"), Opening(), NOW + HOUR) is None
 
 
 def test_the_command_never_lowers_an_epoch_or_changes_an_open_topic():
-    cluster = MetadataCluster.at_level(13)
+    cluster = MetadataCluster()
     for topic in cluster.create(**CLOSED), cluster.create("open"):
         cluster.do(c.SkipEpochs(topic.topic_id, 50))
         cluster.do(c.SkipEpochs(topic.topic_id, 40))
@@ -68,27 +46,14 @@ def test_the_command_never_lowers_an_epoch_or_changes_an_open_topic():
         MetadataCluster.at_level(12).do(c.SkipEpochs(1, 50))
 
 
-@pytest.mark.parametrize("use", ["open transaction", "frozen topic"])
-def test_all_epochs_are_skipped_only_while_the_cluster_serves_nothing_else(use):
-    cluster = TransactionCluster(level=12)
-    cluster.do(c.DeleteTopic(cluster.topic_id))
-    restored, live = cluster.create("restored", **CLOSED), cluster.create("live")
-    assert choose_skip(cluster.image, restored, Opening(), NOW) is not None
-    if use == "open transaction":
-        cluster.begin(b"t", (live.topic_id, 0))
-    else:
-        cluster.do(c.FreezeTopic(live.topic_id))
-    assert choose_skip(cluster.image, restored, Opening(), NOW) is None
-
-
 def test_a_topic_that_has_opened_skips_no_epochs():
-    cluster = MetadataCluster.at_level(13)
+    cluster = MetadataCluster()
     topic = cluster.create()
-    assert choose_skip(cluster.image, topic, Opening(), NOW) is None
+    assert choose_skip(topic, Opening(), NOW) is None
 
 
 def test_a_source_at_the_highest_epoch_gets_a_valid_command():
-    cluster = MetadataCluster.at_level(13)
+    cluster = MetadataCluster()
     topic = cluster.create(**CLOSED)
-    cluster.do(choose_skip(cluster.image, topic, Opening(source_epoch=c.MAX_SKIPPED_EPOCH), NOW).command)
+    cluster.do(choose_skip(topic, Opening(source_epoch=c.MAX_SKIPPED_EPOCH), NOW))
     assert cluster.state().leader_epoch == c.MAX_SKIPPED_EPOCH

@@ -107,7 +107,8 @@ async def cluster(tmp_path):
     cluster = Cluster(tmp_path)
     for n in (1, 2, 3):
         endpoints = {"client": c.BrokerEndpoint("127.0.0.1", n)}
-        cluster.apply(c.RegisterBroker(n, 2, b"n" * 16, endpoints, rack=f"r{n}", level=12))
+        cluster.apply(c.RegisterBroker(n, 2, b"n" * 16, endpoints, rack=f"r{n}", level=13))
+    cluster.apply(c.SetFeatureLevel(13))
     cluster.apply(c.CreateTopic("t", 3, 3, {"min.insync.replicas": "2"}))
     async with cluster.running():
         yield cluster
@@ -183,7 +184,6 @@ STAYS = {
     "forwarding client": lambda b: setattr(b.peer, "forward", True),
     "missing listener": lambda b: setattr(b.peer, "listener", "outside"),
     "out of sync": lambda b: b.set_isr(1, 3),
-    "older release": lambda b: b.describe_2(level=11),
     "impaired": lambda b: b.shared.set_image(changed(b.shared.image, impaired=frozenset({2}))),
     "silent": lambda b: b.clock.advance(1),
     "no controller": Broker.lose_lease,
@@ -228,10 +228,10 @@ async def test_a_session_can_change_its_rack(leader):
 
 
 async def test_fetches_that_wake_together_are_routed_before_they_share_results(leader):
-    leader.describe_2(level=11)
+    leader.describe_2(rack="elsewhere")
     first, second, third = (leader.fetch(1, LONG_MS, rack=rack) for rack in ("", "r2", ""))
     await leader.append()
-    leader.describe_2(level=12)
+    leader.describe_2(rack="r2")
     leader.ack(2, 2)
     leader.ack(3, 2)
     assert await offsets(first) == await offsets(third) == [1]
@@ -350,7 +350,6 @@ async def test_a_waiting_fetch_returns_when_the_follower_stops_being_current(fol
 
 async def test_a_removed_replica_sends_its_readers_back(follower):
     waiting = follower.fetch(1, LONG_MS)
-    follower.cluster.apply(c.SetFeatureLevel(5))
     follower.cluster.apply(c.ReassignPartitions([c.PartitionTarget(*follower.partition.id, [2, 3])]))
     follower.set_isr(1, 2, 3)
     assert (await result(waiting)).error == e.LogClosed.code

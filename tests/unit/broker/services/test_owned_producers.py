@@ -12,14 +12,13 @@ from flyq.broker.services.writes import owned_producers
 from flyq.broker.services.writes.owned_producers import OwnedProducers
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedProducer
-from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL
 from flyq.model.request import Peer
 from flyq.model.security import SecurityView
 
 pytestmark = pytest.mark.interpreted  # compiled code would refuse the fake batch headers
 
 ANN, BOB = Peer(principal="User:ann"), Peer(principal="User:bob")
-OPEN = MetadataImage("c", feature_level=PRODUCER_OWNERS_LEVEL)
+OPEN = MetadataImage("c")
 SECURE = OPEN.with_security(1, SecurityView(enabled=True, secret=b"s" * 32, index=1))
 
 

@@ -7,15 +7,13 @@ import threading
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
-from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.writes import batch_rewriter
 from flyq.broker.services.writes.produce import ProduceHandler
 from flyq.broker.services.writes.produce_message import MessageWrites, check_sizes
-from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     FencedLeaderEpoch,
     InternalTopic,
@@ -26,7 +24,6 @@ from flyq.model.errors import (
     RequestTimedOut,
     StorageFull,
 )
-from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages import core as m
 from flyq.model.request import Peer, ServiceRequest
 from flyq.net.client_activity import ClientActivity, SharedState
@@ -35,13 +32,11 @@ from flyq.protocol.request import Reply
 from flyq.records.builder import build_batch
 from flyq.records.checks.record_check import INLINE_BYTES
 from flyq.records.formats.compression import codec_number
-from flyq.records.header import MAGIC_KAFKA
 from flyq.records.message import Message
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.security.validation.isolation import Isolation
 from flyq.security.validation.validators import RULES
 from flyq.storage.producers.resuming import ResumingBatches
-from tests.support.kafka.batches import kafka_batch, sample
 
 
 def batch(*values: bytes, key: bytes | None = None) -> bytearray:
@@ -51,7 +46,7 @@ def batch(*values: bytes, key: bytes | None = None) -> bytearray:
 @pytest.fixture
 async def handler(world: Any) -> ProduceHandler:
     unused: Any = None  # `test_early_writes.py` covers transactions
-    return ProduceHandler(world.logs, KafkaLevel(world.cluster), unused)
+    return ProduceHandler(world.logs, unused)
 
 
 @pytest.fixture
@@ -278,20 +273,6 @@ async def test_a_sampled_append_is_not_deferred(partition: Any, handler: Any, st
     message = m.ProduceRequest([m.ProducePartition(1, 0, len(data))])
     handler.produce(ServiceRequest(Peer(), message, memoryview(data), stages))
     assert partition.produce.call_args.kwargs["may_defer"] == may_defer
-
-
-@pytest.mark.parametrize(("level", "activations"), [(KAFKA_LEVEL - 1, 1), (KAFKA_LEVEL, 0)])
-async def test_a_kafka_batch_waits_only_for_its_feature_level(
-    world: Any, partition: Any, make_request: Any, level: int, activations: int
-) -> None:
-    world.configure(image=lambda: MetadataImage("c", feature_level=level))
-    kafka_level, data = Mock(is_active=False, activate=AsyncMock()), kafka_batch(sample(1))
-    message = m.ProduceRequest([m.ProducePartition(1, 0, len(data))], format=MAGIC_KAFKA)
-    reply = ProduceHandler(world.logs, kafka_level, Mock()).produce(make_request(apis.PRODUCE, message, data))
-    if not isinstance(reply, Reply):
-        assert partition.produced == []
-        await reply
-    assert (kafka_level.activate.await_count, len(partition.produced)) == (activations, 1)
 
 
 async def test_a_queued_append_delays_only_its_own_partition(make_partition: Any, produce: Any) -> None:

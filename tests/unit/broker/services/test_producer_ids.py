@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from flyq.broker.cluster.producer_owners import broker_tag
 from flyq.broker.services.writes.producer_ids import ProducerIds, init_producer_id
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown
@@ -86,15 +87,18 @@ async def test_an_unknown_outcome_costs_a_block(world: Any, consensus: Consensus
 
 
 async def test_the_handler(world: Any, consensus: Consensus, make_request: MakeRequest) -> None:
+    world.configure(image=lambda: consensus.machine.image)
     handler = partial(init_producer_id, world.cluster, ProducerIds(world.cluster))
 
     async def init_producer(*identity: int) -> Any:
         return (await handler(make_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(*identity)))).message
 
-    assert await init_producer() == InitProducerIdResponse(0, 0)
-    assert await init_producer() == InitProducerIdResponse(1, 0)
-    assert await init_producer(1, 0) == InitProducerIdResponse(1, 1)
-    assert await init_producer(1, 32_767) == InitProducerIdResponse(1000, 0), "past the last epoch it is another id"
+    tag = broker_tag(world.cluster.broker_id, world.cluster.image())
+    assert 0 < tag < 2**53
+    assert await init_producer() == InitProducerIdResponse(tag, 0)
+    assert await init_producer() == InitProducerIdResponse(tag + 1, 0)
+    assert await init_producer(tag + 1, 0) == InitProducerIdResponse(tag + 1, 1)
+    assert await init_producer(tag + 1, 32_767) == InitProducerIdResponse(tag + 1000, 0), "no epoch is left"
     for identity in ((1, -1), (-1, 3), (10**9, 0)):
         with pytest.raises(InvalidRequest):
             await init_producer(*identity)

@@ -8,7 +8,6 @@ from flyq.broker.services.admin.remote_store import give_up_remote_store
 from flyq.metadata.commands.commands import DeleteTopic
 from flyq.metadata.commands.remote_commands import OpenRemoteLog, RecordRemoteStore
 from flyq.model.errors import InvalidRequest, NotAvailable
-from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.messages.remote import GiveUpRemoteStoreRequest
 from flyq.model.request import Peer, ServiceRequest
 from tests.support.brokers.contexts import Contexts
@@ -25,7 +24,7 @@ def add_tiered_topic(cluster, name):
 @pytest.fixture
 def cluster():
     """Has one retired remote log, and a topic that is not tiered."""
-    cluster = MetadataCluster.at_level(HIGHEST_LEVEL)
+    cluster = MetadataCluster()
     cluster.do(RecordRemoteStore("a" * 32))
     cluster.create("local")
     cluster.do(DeleteTopic(add_tiered_topic(cluster, "deleted").topic_id))

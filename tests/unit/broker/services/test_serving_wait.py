@@ -24,7 +24,6 @@ from flyq.metadata.commands.commands import (
 from flyq.metadata.machine import MetadataMachine
 from flyq.model import cbor
 from flyq.model.errors import BrokerUnreachable, FlyqError, NotReady, PartitionOffline, RequestTimedOut
-from flyq.model.feature_levels import DEMOTION_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.replica.peers.calls import Method
 from tests.support.metadata.cluster import MetadataCluster
@@ -137,7 +136,7 @@ class FarBehind:
     """Broker 3 accepts calls, but never learns of the new topic."""
 
     def __init__(self, command=None):
-        self.cluster = MetadataCluster.at_level(DEMOTION_LEVEL)
+        self.cluster = MetadataCluster()
         if command:
             self.cluster.do(command)
         self.topic = self.cluster.create(partitions=2)

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.writes.produce import ProduceHandler
 from flyq.metadata.image.image import PartitionState, TopicState
 from flyq.model.acks import ACKS_ALL, ACKS_LEADER, ACKS_NONE
@@ -36,7 +35,7 @@ class SampledWrite:
         data = batch(b"a", keys=[b"k"])
         message = m.ProduceRequest([m.ProducePartition(1, number, len(data)) for number in range(2)], acks)
         request = ServiceRequest(Peer(), message, memoryview(data * 2), SimpleNamespace(mark=self.marks.append))
-        self.reply = ProduceHandler(world.logs, KafkaLevel(world.cluster), None).produce(request)
+        self.reply = ProduceHandler(world.logs, None).produce(request)
 
     def flush(self, number):
         self.flushes.flushed(self.partitions[number].id, self.partitions[number].log_end_offset)

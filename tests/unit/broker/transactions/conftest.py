@@ -34,7 +34,7 @@ class Rig:
         self.holding = False
         self.held: asyncio.Queue[asyncio.Future[FlyqError | None]] = asyncio.Queue()
         self.changes = TransactionChanges()
-        self.proposer = TransactionProposer(self._commit, lambda: metadata.image, lambda: 5_000)
+        self.proposer = TransactionProposer(self._commit, lambda: 5_000)
         self.quotas = Quotas()
         self.audited: list[Event] = []
         self.peer = Peer()
@@ -89,5 +89,5 @@ async def rig(world: Any) -> AsyncIterator[Rig]:
 
 @pytest.fixture
 async def new_rig(world: Any) -> Rig:
-    """A cluster without brokers, at the lowest feature level."""
-    return Rig(world, MetadataCluster(0))
+    """A cluster without topics, groups or transactional ids."""
+    return Rig(world, MetadataCluster())

@@ -16,7 +16,6 @@ from flyq.model.errors import (
     FlyqError,
     InvalidRequest,
     NotAvailable,
-    NotReady,
     OutcomeUnknown,
     RequestTimedOut,
     UnknownTransactionalId,
@@ -135,9 +134,3 @@ async def test_stopping_fails_every_operation(rig: Any) -> None:
     errors = await asyncio.gather(*in_flight, queued, rig.proposer.submit(init(2)), return_exceptions=True)
     assert list(map(type, errors)) == [OutcomeUnknown, OutcomeUnknown, BrokerShuttingDown, BrokerShuttingDown]
     assert batch_sizes(rig) == []
-
-
-async def test_nothing_is_proposed_below_the_feature_level(new_rig: Any) -> None:
-    with pytest.raises(NotReady):
-        await new_rig.proposer.submit(init(1))
-    assert new_rig.commands == []

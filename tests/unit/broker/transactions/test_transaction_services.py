@@ -10,10 +10,9 @@ from msgspec.structs import replace
 
 from flyq.broker.services.admin import transactions as admin
 from flyq.broker.services.coordination import groups, transactions
-from flyq.metadata.commands.transaction_commands import AddToTransaction, ReportMarker
+from flyq.metadata.commands.transaction_commands import AddToTransaction, ReportMarkerAt
 from flyq.metadata.image.transaction_image import LAST_EPOCH
 from flyq.model import errors
-from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL, TRANSACTIONS_LEVEL
 from flyq.model.limits import MAX_OFFSET_METADATA
 from flyq.model.messages import offset as o
 from flyq.model.messages import transaction as t
@@ -50,7 +49,7 @@ async def hold_offset(rig: Any, producer: Producer, partition: int, offset: int)
 
 async def report(rig: Any, number: int) -> None:
     key = rig.metadata.keys[number]
-    await rig.proposer.submit(ReportMarker(b"t", *key, rig.metadata.transaction().unmarked[key].index))
+    await rig.proposer.submit(ReportMarkerAt(b"t", *key, rig.metadata.transaction().unmarked[key].index, (1, 0)))
 
 
 async def idle() -> None:
@@ -74,20 +73,11 @@ def long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 # -- starting -----------------------------------------------------------------------------------------------------
 
 
-async def test_the_first_init_raises_the_feature_level_once_every_broker_supports_it(new_rig: Any) -> None:
+async def test_the_first_init_gives_the_id_a_coordinator(new_rig: Any) -> None:
     metadata = new_rig.metadata
-    for broker in (1, 2, 3):
-        metadata.register(broker, level=TRANSACTIONS_LEVEL - (broker == 2))
-    before = new_rig.commands
-    with pytest.raises(errors.NotAvailable, match=r"transactions need feature level 7: upgrade .*: 2$") as raised:
-        await init(new_rig)
-    assert raised.value.details == {"feature_level": TRANSACTIONS_LEVEL}
     with pytest.raises(errors.UnknownTransactionalId):
         await new_rig.start(t.EndTransactionRequest(b"t", 1, 0, True))
-    assert new_rig.commands == before, "the old broker must not be sent a command that it cannot read"
-    metadata.register(2, level=TRANSACTIONS_LEVEL)
     assert (await init(new_rig))[2] == 0
-    assert metadata.image.feature_level == TRANSACTIONS_LEVEL
     found = await new_rig.start(t.FindTransactionCoordinatorRequest(b"t"))
     assert found.coordinator == metadata.image.groups.partition_of(b"t").coordinator
     assert found.port == 7170 + found.coordinator
@@ -95,9 +85,10 @@ async def test_the_first_init_raises_the_feature_level_once_every_broker_support
 
 @pytest.mark.parametrize("timeout_ms", [-1, 0, 900_001])
 async def test_a_timeout_outside_the_limit_changes_nothing(new_rig: Any, timeout_ms: int) -> None:
+    before = new_rig.commands
     with pytest.raises(errors.InvalidTransactionTimeout, match=r"limits\.max_transaction_timeout_ms"):
         await new_rig.start(t.InitTransactionsRequest(b"t", timeout_ms))
-    assert new_rig.commands == []
+    assert new_rig.commands == before
 
 
 @pytest.mark.parametrize("request_type", [t.InitTransactionsRequest, t.AbortTransactionRequest])
@@ -456,16 +447,8 @@ async def test_an_operator_abort_fences_the_producer_and_is_audited(rig: Any) ->
     ]
 
 
-async def test_a_fenced_producer_does_not_raise_the_feature_level(new_rig: Any) -> None:
-    metadata = new_rig.metadata
-    for broker in (1, 2, 3):
-        metadata.register(broker, level=TRANSACTIONS_LEVEL)
+async def test_a_fenced_producer_cannot_start_again(new_rig: Any) -> None:
     _, producer_id, epoch = await init(new_rig)
     await init(new_rig)
-    for broker in (1, 2, 3):
-        metadata.register(broker, level=TRANSACTION_HISTORY_LEVEL)
     with pytest.raises(errors.FencedProducer):
         await new_rig.start(t.InitTransactionsRequest(b"t", producer_id=producer_id, producer_epoch=epoch))
-    assert metadata.image.feature_level == TRANSACTIONS_LEVEL
-    await init(new_rig)
-    assert metadata.image.feature_level == TRANSACTION_HISTORY_LEVEL

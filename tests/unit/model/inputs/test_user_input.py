@@ -101,7 +101,7 @@ def test_ambiguous_values_are_refused_but_still_replay(text: str, stored: str) -
 
 
 @pytest.mark.parametrize(("size", "stored"), [("1Ki", "1024"), ("1KiB", "1KiB")])
-def test_validator_sizes_stay_readable_for_older_brokers(size: str, stored: str) -> None:
+def test_validator_sizes_are_rewritten_to_the_stored_syntax(size: str, stored: str) -> None:
     assert normalize_config({"validators": f"record-size:{size}"}) == {"validators": f"record-size:{stored}"}
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.model.errors import BrokerUnreachable, NotAuthorized, UnknownApi
+from flyq.model.errors import BrokerUnreachable, FlyqError, NotAuthorized
 from flyq.model.messages.clients import ClientFailure, ClientInfo, ClientThrottling, ClientTraffic, ListClientsResponse
 from flyq.model.reports.client_list import merge_clients, omissions
 
@@ -27,10 +27,10 @@ def test_a_client_of_two_brokers_is_ranked_by_its_sum():
     assert omissions(found) == {"clients_left_out": 6, "overflowed": True}
 
 
-def test_an_old_broker_is_named_and_the_rest_is_listed():
-    found = merge_clients({1: UnknownApi("unknown API key 86"), 2: ListClientsResponse([client("a", 2, 1.0)], 1)}, 9)
+def test_a_failed_broker_is_named_and_the_rest_is_listed():
+    found = merge_clients({1: FlyqError("down"), 2: ListClientsResponse([client("a", 2, 1.0)], 1)}, 9)
     assert len(found.clients) == 1
-    assert found.unavailable_brokers[1].message == "broker 1 does not support list_clients; upgrade it"
+    assert found.unavailable_brokers[1].message == "down"
 
 
 def test_a_refusal_is_raised_although_a_broker_is_down():

@@ -1,4 +1,4 @@
-"""Totals over the leaders' sums, some of which are missing, incomplete or from older brokers."""
+"""Totals over the leaders' sums, some of which are missing, incomplete or without statuses."""
 
 import pytest
 

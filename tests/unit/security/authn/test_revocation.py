@@ -118,7 +118,7 @@ def test_only_the_latest_tokens_are_remembered(monkeypatch: pytest.MonkeyPatch) 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> MetadataCluster:
     monkeypatch.setattr(revocations, "MAX_REVOCATIONS", 4)
-    return MetadataCluster.at_level(REVOCATION_LEVEL)
+    return MetadataCluster()
 
 
 def create_and_delete(cluster: MetadataCluster, name: str, time_ms: int) -> None:

@@ -1,9 +1,6 @@
-"""Each operation of the upgrade guide raises the feature level only if it changes something (M9)."""
+"""Refused requests and dry runs on both ports get the right error codes, and do not affect a later valid request."""
 
 from __future__ import annotations
-
-import re
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -32,9 +29,8 @@ from tests.support.brokers.evictions import tiered_broker
 from tests.support.kafka.listener import kafka_broker, raw_client
 from tests.support.kafka.requests import batch, produce_request
 
-pytestmark = [pytest.mark.slow, pytest.mark.lowest_level]
+pytestmark = pytest.mark.slow
 
-GUIDE = Path(__file__).parents[3] / "docs/operations/older-releases.md"
 CASES = []
 NO_TOPIC = 999
 RATE = "bytes_in_per_second"
@@ -42,18 +38,9 @@ CREATE, ALTER = security.Change.CREATE, security.Change.ALTER
 SHARE_KEY = "share.delivery.count.limit"
 
 
-def case(level, *operations, raises_to=None):
-    """Register a case for the guide's operations that begin with these words.
-
-    A case sends requests that must not raise the level, and returns an awaitable request that does, or None if a
-    standalone broker cannot accept one.
-    """
-
-    def register(function):
-        CASES.append((function, level, operations, raises_to or level))
-        return function
-
-    return register
+def case(function):
+    CASES.append(function)
+    return function
 
 
 def first_error(value):
@@ -71,21 +58,17 @@ class Ports:
     def __init__(self, client, connection, raw, topic):
         self.client, self.connection, self.raw = client, connection, raw
         self.topic_id, self.broker_id = topic.topic_id, topic.partitions[0].leader
-        self.expected_level = 1
-
-    async def level(self):
-        return (await self.client.admin.describe_cluster()).feature_level
 
     async def native(self, api, request, error=None):
         try:
             code = first_error((await self.connection.start_call(api, request))[0])
         except e.FlyqError as raised:
             code = raised.code
-        assert (code, await self.level()) == (error.code if error else 0, self.expected_level), request
+        assert code == (error.code if error else 0), request
 
     async def kafka(self, request, error=0, version=None):
         code = first_error(await self.raw.call(request, version))
-        assert (code, await self.level()) == (error, self.expected_level), request
+        assert code == error, request
 
 
 def scram(salt=bytes(16)):
@@ -131,7 +114,6 @@ def kafka_commit(value=5, topic="t", member="", generation=-1):
 
 
 async def create_user(ports):
-    ports.expected_level = 2
     await ports.native(apis.ALTER_USERS, security.AlterUsersRequest([security.UserChange(CREATE, "ann", scram())]))
 
 
@@ -143,7 +125,7 @@ async def commit_native(ports):
 # -- security -------------------------------------------------------------------------------------------------
 
 
-@case(2, "Creating a user")
+@case
 async def native_security(ports):
     def user(name):
         return security.AlterUsersRequest([security.UserChange(CREATE, name, scram())])
@@ -159,53 +141,53 @@ async def native_security(ports):
     await ports.native(apis.ALTER_QUOTA, security.AlterQuotaRequest("User:ann", {"x": 1}), e.InvalidRequest)
     await ports.native(apis.ALTER_QUOTA, dry(security.AlterQuotaRequest("User:ann", {RATE: 100_000})))
     await ports.native(apis.ALTER_QUOTA, security.AlterQuotaRequest("User:ann", remove_limits=[RATE]))
-    return ports.native(apis.ALTER_USERS, user("ann"))
+    await ports.native(apis.ALTER_USERS, user("ann"))
 
 
-@case(2, "Creating a user")
+@case
 async def kafka_security(ports):
     await ports.kafka(users.AlterCredentialsRequest([users.Deletion("ann", 1)], []), Code.RESOURCE_NOT_FOUND)
     await ports.kafka(kafka_acl(2, "ann"), Code.INVALID_REQUEST)
     await ports.kafka(kafka_quota("user", -1.0), Code.INVALID_REQUEST)
     await ports.kafka(dry(kafka_quota("user", 1e6)))
     await ports.kafka(kafka_quota("user", None))
-    return ports.kafka(kafka_acl(2))
+    await ports.kafka(kafka_acl(2))
 
 
-@case(5, "ACLs on transactional ids")
+@case
 async def native_extended_acl(ports):
     acl = security.AclInfo("User:ann", Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, "t")
     await ports.native(apis.ALTER_ACLS, security.AlterAclsRequest([replace(acl, principal="ann")]), e.InvalidName)
     await ports.native(apis.ALTER_ACLS, dry(security.AlterAclsRequest([acl])))
     await ports.native(apis.ALTER_ACLS, security.AlterAclsRequest(remove=[acl]))
-    return ports.native(apis.ALTER_ACLS, security.AlterAclsRequest([acl]))
+    await ports.native(apis.ALTER_ACLS, security.AlterAclsRequest([acl]))
 
 
-@case(5, "ACLs on transactional ids")
+@case
 async def kafka_extended_acl(ports):
     await ports.kafka(kafka_acl(5, "ann"), Code.INVALID_REQUEST)
     await ports.kafka(acls.DeleteAclsRequest([acls.AclFilter(5, "t", 3, "User:ann", "*", 4, 3)]))
-    return ports.kafka(kafka_acl(5))
+    await ports.kafka(kafka_acl(5))
 
 
-@case(6, "a quota for a client id")
+@case
 async def native_client_quota(ports):
     request = security.AlterQuotaRequest("default", {RATE: 100_000})
     await ports.native(apis.ALTER_QUOTA, replace(request, set_limits={RATE: 0}), e.InvalidRequest)
     await ports.native(apis.ALTER_QUOTA, dry(request))
     await ports.native(apis.ALTER_QUOTA, security.AlterQuotaRequest("default", remove_limits=[RATE]))
-    return ports.native(apis.ALTER_QUOTA, request)
+    await ports.native(apis.ALTER_QUOTA, request)
 
 
-@case(6, "a quota for a client id")
+@case
 async def kafka_client_quota(ports):
     await ports.kafka(kafka_quota("client-id", -1.0), Code.INVALID_REQUEST)
     await ports.kafka(dry(kafka_quota("client-id", 1e6)))
     await ports.kafka(kafka_quota("client-id", None))
-    return ports.kafka(kafka_quota("client-id", 1e6))
+    await ports.kafka(kafka_quota("client-id", 1e6))
 
 
-@case(9, "rotating a password")
+@case
 async def native_rotation(ports):
     request = security.RotatePasswordRequest("ann", scram(), sha512(), 60_000)
     await ports.native(apis.ROTATE_PASSWORD, request, e.UnknownUser)
@@ -213,39 +195,39 @@ async def native_rotation(ports):
     await ports.native(apis.ROTATE_PASSWORD, replace(request, scram=scram(b"x" * 16)), e.MetadataConflict)
     await ports.native(apis.ROTATE_PASSWORD, dry(request))
     await ports.native(apis.ROTATE_PASSWORD, security.RotatePasswordRequest("ann"))
-    return ports.native(apis.ROTATE_PASSWORD, request)
+    await ports.native(apis.ROTATE_PASSWORD, request)
 
 
-@case(9, "a SCRAM salt")
+@case
 async def native_salt(ports):
     def change(kind):
         return security.AlterUsersRequest([security.UserChange(kind, "ann", scram(b"salt"))])
 
     await ports.native(apis.ALTER_USERS, change(ALTER), e.UnknownUser)
     await ports.native(apis.ALTER_USERS, dry(change(CREATE)))
-    return ports.native(apis.ALTER_USERS, change(CREATE))
+    await ports.native(apis.ALTER_USERS, change(CREATE))
 
 
-@case(9, "a SCRAM salt")
+@case
 async def kafka_salt(ports):
     await ports.kafka(kafka_user("no name", b"salt"), Code.UNACCEPTABLE_CREDENTIAL)
-    return ports.kafka(kafka_user("ann", b"salt"))
+    await ports.kafka(kafka_user("ann", b"salt"))
 
 
 # -- topics and brokers ---------------------------------------------------------------------------------------
 
 
-@case(5, "topic settings that only Kafka has")
+@case
 async def kafka_only_setting(ports):
     await ports.kafka(kafka_topic("t", settings=[("preallocate", "true")]), Code.TOPIC_ALREADY_EXISTS)
     request = kafka_configs(TOPIC, "t", {"preallocate": "true"})
     await ports.kafka(kafka_configs(TOPIC, "t", {"preallocate": "true", "retention.ms": "x"}), Code.INVALID_CONFIG)
     await ports.kafka(dry(request))
     await ports.kafka(kafka_configs(TOPIC, "t", {"preallocate": None}))
-    return ports.kafka(request)
+    await ports.kafka(request)
 
 
-@case(5, "assigning or moving replicas")
+@case
 async def native_reassignment(ports):
     def move(broker):
         return AlterReassignmentsRequest([ReplicaTarget(ports.topic_id, 0, [broker])])
@@ -254,7 +236,7 @@ async def native_reassignment(ports):
     await ports.native(apis.ALTER_REASSIGNMENTS, move(ports.broker_id))
 
 
-@case(5, "assigning or moving replicas")
+@case
 async def kafka_assignment(ports):
     def move(broker):
         topic = reassignments.ReassignableTopic("t", [reassignments.ReassignablePartition(0, [broker])])
@@ -267,33 +249,33 @@ async def kafka_assignment(ports):
     await ports.kafka(move(ports.broker_id))
     await ports.kafka(create(9), Code.INVALID_REPLICA_ASSIGNMENT)
     await ports.kafka(dry(create(ports.broker_id)))
-    return ports.kafka(create(ports.broker_id))
+    await ports.kafka(create(ports.broker_id))
 
 
-@case(5, "adding a broker")
+@case
 async def native_broker(ports):
     await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(9, "add"), e.InvalidRequest)
     await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(ports.broker_id, "resume"), e.UnknownBroker)
 
 
-@case(9, "changing the voters")
+@case
 async def native_voters(ports):
     await ports.native(apis.ALTER_VOTERS, cluster.AlterVotersRequest([1, 2, 3]), e.InvalidRequest)
 
 
-@case(12, "Moving coordinators")
+@case
 async def native_coordinators(ports):
-    await ports.native(apis.SPREAD_COORDINATORS, apis.SPREAD_COORDINATORS.request(raise_feature_level=True))
+    await ports.native(apis.SPREAD_COORDINATORS, apis.SPREAD_COORDINATORS.request())
 
 
-@case(13, "Demoting a broker")
+@case
 async def native_demotion(ports):
     await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(99, "demote"), e.UnknownBroker)
     await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(ports.broker_id, "demote"), e.InvalidRequest)
     await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(ports.broker_id, "cancel-demotion"))
 
 
-@case(13, "A setting of tiered storage")
+@case
 async def kafka_tiering(ports):
     request = kafka_configs(TOPIC, "t", {"remote.storage.enable": "true"})
     await ports.kafka(kafka_topic("t", settings=[("remote.storage.enable", "true")]), Code.TOPIC_ALREADY_EXISTS)
@@ -301,16 +283,16 @@ async def kafka_tiering(ports):
     await ports.kafka(kafka_configs(TOPIC, "t", compacted), Code.INVALID_CONFIG)
     await ports.kafka(dry(request))
     await ports.kafka(kafka_configs(TOPIC, "t", {"remote.storage.enable": None}))
-    return ports.kafka(request)
+    await ports.kafka(request)
 
 
-@case(6, "Acknowledging a data loss")
+@case
 async def native_acknowledgement(ports):
     await ports.native(apis.ACKNOWLEDGE_LOSS, cluster.AcknowledgeLossRequest(ports.topic_id, 9), e.UnknownPartition)
     await ports.native(apis.ACKNOWLEDGE_LOSS, cluster.AcknowledgeLossRequest(ports.topic_id, 0, 7), e.MetadataConflict)
 
 
-@case(6, "a Kafka tool's replication throttle")
+@case
 async def kafka_throttle(ports):
     def throttle(value):
         return kafka_configs(BROKER, str(ports.broker_id), {"leader.replication.throttled.rate": value})
@@ -318,26 +300,26 @@ async def kafka_throttle(ports):
     await ports.kafka(throttle("x"), Code.INVALID_CONFIG)
     await ports.kafka(dry(throttle("1000000")))
     await ports.kafka(throttle(None))
-    return ports.kafka(throttle("1000000"))
+    await ports.kafka(throttle("1000000"))
 
 
-@case(6, "a topic name that starts with")
+@case
 async def native_underscores(ports):
     request = core.CreateTopicsRequest([core.NewTopic("__u")])
     too_many = core.CreateTopicsRequest([core.NewTopic("__u", 1, 3)])
     await ports.native(apis.CREATE_TOPICS, too_many, e.InvalidReplicationFactor)
     await ports.native(apis.CREATE_TOPICS, dry(request))
-    return ports.native(apis.CREATE_TOPICS, request)
+    await ports.native(apis.CREATE_TOPICS, request)
 
 
-@case(6, "a topic name that starts with")
+@case
 async def kafka_underscores(ports):
     await ports.kafka(kafka_topic("__u", 1_000_000), Code.INVALID_PARTITIONS)
     await ports.kafka(dry(kafka_topic("__u")))
-    return ports.kafka(kafka_topic("__u"))
+    await ports.kafka(kafka_topic("__u"))
 
 
-@case(6, "compression or timestamp settings")
+@case
 async def native_compression(ports):
     values = {"compression.type": "gzip"}
     await ports.native(
@@ -352,102 +334,102 @@ async def native_compression(ports):
     await ports.native(apis.ALTER_CONFIGS, dry(cluster.AlterConfigsRequest(values)))
     await ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest({}, list(TOPIC_CONFIG_KEYS)))
     await ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest({}, ["retension.ms"]), e.InvalidConfig)
-    return ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest(values))
+    await ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest(values))
 
 
-@case(6, "compression or timestamp settings")
+@case
 async def kafka_compression(ports):
     await ports.kafka(kafka_topic("t", settings=[("compression.type", "gzip")]), Code.TOPIC_ALREADY_EXISTS)
     await ports.kafka(dry(kafka_configs(TOPIC, "t", {"compression.type": "gzip"})))
     await ports.kafka(kafka_configs(TOPIC, "t", {"compression.type": None}))
-    return ports.kafka(kafka_configs(TOPIC, "t", {"compression.type": "gzip"}))
+    await ports.kafka(kafka_configs(TOPIC, "t", {"compression.type": "gzip"}))
 
 
-@case(5, "a restore")
+@case
 async def native_restore(ports):
     await ports.native(apis.RESTORE_TOPIC, backup.RestoreTopicRequest(core.NewTopic("t"), "b" * 16), e.TopicExists)
     request = backup.RestoreTopicRequest(core.NewTopic("u"), "b" * 16)
     await ports.native(apis.RESTORE_TOPIC, dry(request))
-    return ports.native(apis.RESTORE_TOPIC, request)
+    await ports.native(apis.RESTORE_TOPIC, request)
 
 
-@case(8, "A restore that replaces a topic")
+@case
 async def native_replacement(ports):
     await ports.native(apis.FREEZE_TOPIC, backup.FreezeTopicRequest(NO_TOPIC), e.UnknownTopicId)
     await ports.native(apis.FREEZE_TOPIC, dry(backup.FreezeTopicRequest(ports.topic_id)))
-    return ports.native(apis.FREEZE_TOPIC, backup.FreezeTopicRequest(ports.topic_id))
+    await ports.native(apis.FREEZE_TOPIC, backup.FreezeTopicRequest(ports.topic_id))
 
 
-@case(12, "following backups")
+@case
 async def native_standby(ports):
     await ports.native(apis.ALTER_STANDBY, backup.AlterStandbyRequest(ports.topic_id, None), e.TopicExists)
     request = backup.RestoreTopicRequest(core.NewTopic("u"), "b" * 16, standby="a" * 16 + "-1")
     await ports.native(apis.RESTORE_TOPIC, dry(request))
-    return ports.native(apis.RESTORE_TOPIC, request)
+    await ports.native(apis.RESTORE_TOPIC, request)
 
 
-@case(13, "a failover")
+@case
 async def native_failover_with_waiting_members(ports):
-    marker, ports.expected_level = "a" * 16 + "-1", 12
+    marker = "a" * 16 + "-1"
     await ports.native(apis.RESTORE_TOPIC, backup.RestoreTopicRequest(core.NewTopic("u"), "b" * 16, standby=marker))
     topic_id = (await ports.client.admin.describe_topics(["u"]))["u"].topic_id
     request = backup.AlterStandbyRequest(topic_id, backup.StandbyUpdate(marker, {}, 1, "b" * 16, failover=True))
     await ports.native(apis.ALTER_STANDBY, dry(request))
-    return ports.native(apis.ALTER_STANDBY, request)
+    await ports.native(apis.ALTER_STANDBY, request)
 
 
-@case(9)
-async def native_explicit_request_of_apply(ports):
-    return ports.native(apis.ALTER_MANAGED, managed.AlterManagedRequest())
+@case
+async def native_empty_change_of_managed_keys(ports):
+    await ports.native(apis.ALTER_MANAGED, managed.AlterManagedRequest())
 
 
 # -- writes ---------------------------------------------------------------------------------------------------
 
 
-@case(5, "A Kafka client's write")
+@case
 async def kafka_write(ports):
     await ports.kafka(produce_request(batch(b"v")[:-1] + b"x", acks=-1), Code.CORRUPT_MESSAGE, 9)
     # A sequence that does not start at 0 is refused with a retriable error.
     await ports.kafka(produce_request(batch(b"v", producer=(7, 0, 5)), acks=-1), Code.NOT_ENOUGH_REPLICAS, 9)
-    return ports.kafka(produce_request(batch(b"v"), acks=-1), version=9)
+    await ports.kafka(produce_request(batch(b"v"), acks=-1), version=9)
 
 
-@case(7, "Starting a transactional producer", raises_to=9)
+@case
 async def native_transactions(ports):
     await ports.native(apis.INIT_TRANSACTIONS, InitTransactionsRequest(b"x", 2**30), e.InvalidTransactionTimeout)
     await ports.native(apis.INIT_TRANSACTIONS, InitTransactionsRequest(b"x", 60_000, 7), e.InvalidRequest)
-    return ports.native(apis.INIT_TRANSACTIONS, InitTransactionsRequest(b"x", 60_000))
+    await ports.native(apis.INIT_TRANSACTIONS, InitTransactionsRequest(b"x", 60_000))
 
 
-@case(7, "Starting a transactional producer", raises_to=9)
+@case
 async def kafka_transactions(ports):
     await ports.kafka(InitProducerIdRequest("x", 2**30), Code.INVALID_TRANSACTION_TIMEOUT)
     await ports.kafka(InitProducerIdRequest("x", 60_000, 7), Code.INVALID_REQUEST)
-    return ports.kafka(InitProducerIdRequest("x", 60_000))
+    await ports.kafka(InitProducerIdRequest("x", 60_000))
 
 
 # -- groups ---------------------------------------------------------------------------------------------------
 
 
-@case(5, "A Kafka client's write")
+@case
 async def kafka_classic_join(ports):
     protocol = groups.JoinProtocol("range", encode_subscription(["t"]))
     join = groups.JoinGroupRequest("g", 60_000, 60_000, "", None, "consumer", [protocol])
     await ports.kafka(replace(join, session_timeout_ms=1), Code.INVALID_SESSION_TIMEOUT)
     await ports.kafka(replace(join, member_id="gone"), Code.UNKNOWN_MEMBER_ID)
     await ports.kafka(replace(join, group_id="other"), Code.MEMBER_ID_REQUIRED)
-    return ports.kafka(join, version=3)
+    await ports.kafka(join, version=3)
 
 
-@case(5, "A Kafka client's write")
+@case
 async def kafka_consumer_join(ports):
     join = groups.ConsumerGroupHeartbeatRequest("g", "m", 0, None, None, 60_000, ["t"], topic_partitions=[])
     await ports.kafka(replace(join, server_assignor="nope"), Code.UNSUPPORTED_ASSIGNOR)
     await ports.kafka(replace(join, member_epoch=7), Code.UNKNOWN_MEMBER_ID)
-    return ports.kafka(join)
+    await ports.kafka(join)
 
 
-@case(5, "A Kafka client's write")
+@case
 async def kafka_offsets(ports):
     delete = group_offsets.OffsetDeleteRequest(
         "g", [group_offsets.DeleteTopic("t", [group_offsets.DeletePartition(1)])]
@@ -458,10 +440,10 @@ async def kafka_offsets(ports):
     await commit_native(ports)
     await ports.kafka(kafka_commit(member="gone", generation=3), Code.UNKNOWN_MEMBER_ID)
     await ports.kafka(delete)
-    return ports.kafka(kafka_commit())
+    await ports.kafka(kafka_commit())
 
 
-@case(5, "offset metadata above")
+@case
 async def native_long_metadata(ports):
     long = b"x" * 1025
     reset = offset.ResetOffsetsRequest(b"g", [offset.ResetPartition(ports.topic_id, 0, 1, metadata=long)])
@@ -474,10 +456,10 @@ async def native_long_metadata(ports):
         return offset.OffsetCommitRequest(b"g", b"m", 0, 1, [partition])
 
     await ports.native(apis.OFFSET_COMMIT, commit(7), e.OffsetConflict)
-    return ports.native(apis.OFFSET_COMMIT, commit(0))
+    await ports.native(apis.OFFSET_COMMIT, commit(0))
 
 
-@case(4)
+@case
 async def native_start_offset(ports):
     def start(partition):
         committed = offset.OffsetCommitPartition(ports.topic_id, partition, 0, previous=0)
@@ -486,43 +468,43 @@ async def native_start_offset(ports):
     await commit_native(ports)
     await ports.native(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"g", b"m" * 16, JOIN, 1, topics=["t"]))
     await ports.native(apis.OFFSET_COMMIT, start(0), e.OffsetConflict)
-    return ports.native(apis.OFFSET_COMMIT, start(1))
+    await ports.native(apis.OFFSET_COMMIT, start(1))
 
 
-@case(6, "configuring a group before it exists")
+@case
 async def native_new_group(ports):
     request = offset.AlterGroupRequest(b"g", {"max.members": "3"})
     await ports.native(apis.ALTER_GROUP, replace(request, remove_configs=["max.members"]), e.InvalidConfig)
     await ports.native(apis.ALTER_GROUP, offset.AlterGroupRequest(b"g", {}, ["max.members"]))
-    return ports.native(apis.ALTER_GROUP, request)
+    await ports.native(apis.ALTER_GROUP, request)
 
 
-@case(6, "configuring a group before it exists")
+@case
 async def kafka_new_group(ports):
     key = "consumer.session.timeout.ms"
     await ports.kafka(kafka_configs(GROUP, "g", {key: "1"}), Code.INVALID_CONFIG)
     await ports.kafka(dry(kafka_configs(GROUP, "g", {key: "50000"})))
     await ports.kafka(kafka_configs(GROUP, "g", {key: None}))
-    return ports.kafka(kafka_configs(GROUP, "g", {key: "50000"}))
+    await ports.kafka(kafka_configs(GROUP, "g", {key: "50000"}))
 
 
-@case(9, "Using or configuring a queue")
+@case
 async def native_queue_settings(ports):
     request = offset.AlterGroupRequest(b"g", {SHARE_KEY: "3"})
     await ports.native(apis.ALTER_GROUP, replace(request, remove_configs=[SHARE_KEY]), e.InvalidConfig)
     await ports.native(apis.ALTER_GROUP, offset.AlterGroupRequest(b"g", {}, [SHARE_KEY]))
-    return ports.native(apis.ALTER_GROUP, request)
+    await ports.native(apis.ALTER_GROUP, request)
 
 
-@case(9, "Using or configuring a queue")
+@case
 async def kafka_queue_settings(ports):
     await ports.kafka(kafka_configs(GROUP, "g", {SHARE_KEY: "0"}), Code.INVALID_CONFIG)
     await ports.kafka(dry(kafka_configs(GROUP, "g", {SHARE_KEY: "3"})))
     await ports.kafka(kafka_configs(GROUP, "g", {SHARE_KEY: None}))
-    return ports.kafka(kafka_configs(GROUP, "g", {SHARE_KEY: "3"}))
+    await ports.kafka(kafka_configs(GROUP, "g", {SHARE_KEY: "3"}))
 
 
-@case(9, "Using or configuring a queue")
+@case
 async def native_queue(ports):
     await commit_native(ports)
     join = ShareHeartbeatRequest(b"g", b"w" * 16, JOIN, 1, topics=["t"])
@@ -531,10 +513,10 @@ async def native_queue(ports):
     reset = offset.ResetOffsetsRequest(b"g", [offset.ResetPartition(ports.topic_id, 0, 0)], share=True)
     await ports.native(apis.RESET_OFFSETS, reset, e.WrongGroupType)
     await ports.native(apis.RESET_OFFSETS, replace(reset, group=b"q", dry_run=True))
-    return ports.native(apis.SHARE_HEARTBEAT, replace(join, group=b"q"))
+    await ports.native(apis.SHARE_HEARTBEAT, replace(join, group=b"q"))
 
 
-@case(9, "Using or configuring a queue")
+@case
 async def kafka_share_group(ports):
     await commit_native(ports)
     join = share_groups.ShareGroupHeartbeatRequest("g", "w", 0, None, ["t"])
@@ -542,10 +524,10 @@ async def kafka_share_group(ports):
     await ports.kafka(share_groups.ShareGroupHeartbeatRequest("q", "w", 7), Code.UNKNOWN_MEMBER_ID)
     start = share_groups.TopicStartOffsets("t", [share_groups.StartOffset(0, 0)])
     await ports.kafka(share_groups.AlterShareGroupOffsetsRequest("g", [start]), Code.GROUP_ID_NOT_FOUND)
-    return ports.kafka(replace(join, group_id="q"))
+    await ports.kafka(replace(join, group_id="q"))
 
 
-@case(10, "Restoring parked jobs")
+@case
 async def native_parked_jobs(ports):
     start, state = encode_runs([], 1, 1, 0)
     state = replace(state, pages=(encode_page(1, [Run(0, 1, due_ms=5)], 0),))
@@ -555,51 +537,51 @@ async def native_parked_jobs(ports):
         apis.RESET_OFFSETS, replace(request, partitions=[replace(partition, expected=7)]), e.OffsetConflict
     )
     await ports.native(apis.RESET_OFFSETS, replace(request, dry_run=True))
-    return ports.native(apis.RESET_OFFSETS, request)
+    await ports.native(apis.RESET_OFFSETS, request)
 
 
-@case(11, "Restoring a backup's record")
+@case
 async def native_revocations(ports):
     await ports.native(apis.RESTORE_REVOCATIONS, backup.RestoreRevocationsRequest({"no name": 5}), e.InvalidName)
     await ports.native(apis.RESTORE_REVOCATIONS, backup.RestoreRevocationsRequest())
-    return ports.native(apis.RESTORE_REVOCATIONS, backup.RestoreRevocationsRequest({"ann": 5}))
+    await ports.native(apis.RESTORE_REVOCATIONS, backup.RestoreRevocationsRequest({"ann": 5}))
 
 
-@case(11, "an empty `cleanup.policy`")
+@case
 async def kafka_empty_policy(ports):
     request = kafka_configs(TOPIC, "t", {"cleanup.policy": ""})
     await ports.kafka(kafka_topic("t", settings=[("cleanup.policy", "")]), Code.TOPIC_ALREADY_EXISTS)
     await ports.kafka(dry(request))
-    return ports.kafka(request)
+    await ports.kafka(request)
 
 
-@case(11, "setting an FNV-1a partitioner")
+@case
 async def native_partitioner(ports):
     await ports.native(apis.ALTER_CONFIGS, cluster.AlterConfigsRequest({"partitioner": "kafka-murmur2"}))
     request = cluster.AlterConfigsRequest({"partitioner": "kafka-fnv1a-reference"})
     await ports.native(apis.ALTER_CONFIGS, dry(request))
-    return ports.native(apis.ALTER_CONFIGS, request)
+    await ports.native(apis.ALTER_CONFIGS, request)
 
 
-@case(11, "setting an FNV-1a partitioner")
+@case
 async def kafka_partitioner(ports):
     await ports.kafka(kafka_topic("t", settings=[("partitioner", "kafka-fnv1a")]), Code.TOPIC_ALREADY_EXISTS)
     request = kafka_configs(TOPIC, "t", {"partitioner": "kafka-fnv1a"})
     await ports.kafka(dry(request))
-    return ports.kafka(request)
+    await ports.kafka(request)
 
 
-@case(5, "`groups delete-offsets`")
+@case
 async def deleted_offsets(ports):
     request = DeleteOffsetsRequest(b"g", [NamedOffset(topic="t")])
     await ports.native(apis.DELETE_OFFSETS, request, e.UnknownGroup)
     await ports.client.admin.reset_group_offsets("g", {("t", 0): 0, ("t", 1): 0})
     await ports.native(apis.DELETE_OFFSETS, replace(request, dry_run=True))
-    return ports.native(apis.DELETE_OFFSETS, request)
+    await ports.native(apis.DELETE_OFFSETS, request)
 
 
-@pytest.mark.parametrize(("run", "level"), [pytest.param(c[0], c[3], id=c[0].__name__) for c in CASES])
-async def test_only_a_change_raises_the_level(tmp_path, run, level):
+@pytest.mark.parametrize("run", CASES)
+async def test_each_request_gets_its_error_code(tmp_path, run):
     async with (
         (tiered_broker if run is kafka_tiering else kafka_broker)(tmp_path) as broker,
         flyq.connect(broker.address) as client,
@@ -610,18 +592,6 @@ async def test_only_a_change_raises_the_level(tmp_path, run, level):
         connection = await ClientConnection.open(host, int(port), client_id="test")
         try:
             ports = Ports(client, connection, raw, (await client.admin.describe_topics(["t"]))["t"])
-            if accepted := await run(ports):
-                ports.expected_level = level
-                await accepted
+            await run(ports)
         finally:
             connection.close()
-
-
-def test_every_operation_of_the_upgrade_guide_has_a_case():
-    page = re.sub(r"\[(.*?)\]\(.*?\)", r"\1", GUIDE.read_text())
-    rows = re.findall(r"^\| (\d+) \| (.*) \| Refused\b", page, re.MULTILINE)
-    documented = [(int(level), operation.lower()) for level, operation in rows]
-    tested = {(level, words.lower()) for _, level, operations, _ in CASES for words in operations}
-    matches = {(entry, t) for entry in documented for t in tested if entry[0] == t[0] and entry[1].startswith(t[1])}
-    assert {entry for entry, _ in matches} == set(documented)
-    assert {t for _, t in matches} == tested
