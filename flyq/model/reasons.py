@@ -25,7 +25,6 @@ LEADERLESS = "leaderless"
 UNDER_MIN_ISR = "under-min-isr"
 UNDER_REPLICATED = "under-replicated"
 FOLLOWER_LAG = "follower-lag"
-FLUSH_POLICY = "flush-policy"  # a follower of an older release does not flush as its leader requires
 REASSIGNMENT_STUCK = "reassignment-stuck"
 IMPORTING = "importing"  # closed until an import from Kafka is finished; the cluster is still healthy
 STANDBY = "standby"  # closed until a failover; the cluster is still healthy

@@ -52,5 +52,5 @@ def reuse_warning(topics: list[str]) -> str:
     others = f" and {len(topics) - 1} more" if len(topics) > 1 else ""
     return (
         f"running Kafka consumers can skip records of topic {min(topics)}{others}, because leader epochs are used "
-        "again; restart those consumers, or open the topics with --raise-feature-level once every broker is upgraded"
+        "again; restart those consumers"
     )

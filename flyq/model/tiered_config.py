@@ -24,9 +24,6 @@ TIERED_DEFAULTS: Final = {
     LOCAL_RETENTION_BYTES: str(AS_RETENTION),
     DELETE_ON_DISABLE: "false",
 }
-OLD_BACKUPS_WARNING: Final = (
-    "while a topic is tiered, the backup commands of FlyQ 0.8 and older cannot back up this cluster; upgrade them"
-)
 RECOVERY_WARNING: Final = (
     "if topics are tiered, the remote store can hold records that this recovery abandons. Copy the store first, "
     "because retention will remove them; `flyq admin backup restore STORE` gets them back"

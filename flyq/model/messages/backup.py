@@ -144,18 +144,12 @@ class RestoreRisks(Message):
     """Which numbers of its source a restore would use again (M20). That matters only with a Kafka listener.
 
     Attributes:
-        epochs_if_used: Leader epochs, if an open topic precedes the restore and the feature level is not raised.
-        epochs_if_empty: The same if no topic does.
         producer_ids: The cluster may have issued ids that do not depend on it.
         offsets: Those of lost records, unless the restore leaves a gap.
-        earlier_release: The cluster may have run 0.8, which told waiting consumers that they had no offsets (M19).
     """
 
-    epochs_if_used: bool = False
-    epochs_if_empty: bool = False
     producer_ids: bool = False
     offsets: bool = False
-    earlier_release: bool = False
 
 
 class ExportMetadataResponse(Message):

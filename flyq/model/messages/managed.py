@@ -30,13 +30,10 @@ class DescribeManagedRequest(Message):
 class DescribeManagedResponse(Message):
     """The payload holds the keys.
 
-    `supported` says that every broker supports feature level 9, and `active` that the cluster has reached it.
-    `new_cluster` says that no broker has ever restarted, so that there is no upgrade to roll back.
+    `active` is always true here. Without it, clients of 0.11.0 record no keys.
     """
 
-    supported: bool = False
     active: bool = False
-    new_cluster: bool = False
 
 
 class AlterManagedRequest(Message):

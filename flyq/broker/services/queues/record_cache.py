@@ -20,7 +20,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MIB
 from flyq.model.messages.core import NO_EPOCH
 from flyq.records.decoding import budget
-from flyq.records.header import MAGIC, iter_headers
+from flyq.records.header import iter_headers
 from flyq.records.rewriting.selection import LocatedBatch, locate_records
 from flyq.remote.cache import Download
 
@@ -104,7 +104,7 @@ class RecordCache:
             if read.error is not None:
                 raise read.error.with_traceback(None)
             return None
-        if not isinstance(read, DiskRead | asyncio.Future) and _is_cheap(read, source[2]):
+        if not isinstance(read, DiskRead | asyncio.Future) and _is_cheap(read):
             self._converter.pacer.charge_bytes(len(read.data))
             return self._add(source, offset, locate_records(read.data, offset), len(read.data))
         task = self._loop.create_task(self._load(read, group, partition, source, offset, max_bytes))
@@ -125,7 +125,7 @@ class RecordCache:
                 await started.future
                 started = self._converter.finish(started, partition, source[2], offset, max_bytes)
             data = (await await_read(started)).data
-            locate = partial(locate_records, data, offset, native=MAGIC in source[2].formats)
+            locate = partial(locate_records, data, offset)
             window = self._add(source, offset, await budget.run(None, locate), len(data))
         except OffsetOutOfRange:  # retention overtook the read
             window = None
@@ -176,10 +176,8 @@ class RecordCache:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _is_cheap(read: Read, reader: Reader) -> bool:
+def _is_cheap(read: Read) -> bool:
     """Whether the read is small, and nothing in it must be decompressed."""
-    native = MAGIC in reader.formats
     return len(read.data) <= _INLINE_BYTES and not any(
-        header.codec and (header.last_offset_delta or header.record_count > 1 or (native and header.magic != MAGIC))
-        for _, header in iter_headers(read.data)
+        header.codec and (header.last_offset_delta or header.record_count > 1) for _, header in iter_headers(read.data)
     )

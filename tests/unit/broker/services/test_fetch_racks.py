@@ -96,7 +96,7 @@ class Broker:
 
     def describe_2(self, **fields: Any) -> None:
         image = self.shared.image
-        self.shared.set_image(changed(image, brokers={**image.brokers, 2: replace(image.brokers[2], **fields)}))
+        self.shared.image = changed(image, brokers={**image.brokers, 2: replace(image.brokers[2], **fields)})
 
     def lose_lease(self) -> None:
         self.shared.lease = Lease(1)
@@ -184,7 +184,7 @@ STAYS = {
     "forwarding client": lambda b: setattr(b.peer, "forward", True),
     "missing listener": lambda b: setattr(b.peer, "listener", "outside"),
     "out of sync": lambda b: b.set_isr(1, 3),
-    "impaired": lambda b: b.shared.set_image(changed(b.shared.image, impaired=frozenset({2}))),
+    "impaired": lambda b: setattr(b.shared, "image", changed(b.shared.image, impaired=frozenset({2}))),
     "silent": lambda b: b.clock.advance(1),
     "no controller": Broker.lose_lease,
     "deleted more": lambda b: setattr(b.replica.role.pusher.followers[2], "log_start", 1),
