@@ -19,7 +19,7 @@ MAX_ENTRIES: Final = 2_000
 NONE: Final = -1
 """An absent or unknown offset or epoch."""
 REWINDS_BITS: Final = 60
-"""On the wire, the bits above a push's `rewinds` hold its flush policy. Releases up to 0.10.0 echo them in acks."""
+"""On the wire, the bits above a push's `rewinds` hold its flush policy."""
 REWINDS_MASK: Final = (1 << REWINDS_BITS) - 1
 
 # Ack codes (F1, F3, L14). Every code except `OK` is a rejection (nack).
@@ -55,7 +55,7 @@ class PartitionPush(_Message):
     `generation` are the leader's tombstone horizon and compaction generation (S8). `rewinds` counts its rewinds (L3),
     and the ack echoes it. In a push from the leader's log start, `producers` is the producer snapshot at that offset,
     for a follower that resets its log (F6). The snapshot is empty if there are no producers. `flush_policy` is the
-    leader's, or empty if that is a release up to 0.10.0 (F11).
+    leader's, or empty if its release is too old to state one (F11).
 
     The tombstone horizon is the offset below which compaction has removed tombstones. A rewind is the leader going back
     to an earlier offset after a rejection or a lost push.
@@ -135,7 +135,7 @@ class PartitionAck(_Message):
       offset if the follower's log supersedes the leader's, and otherwise -1.
 
     A rejection from the leader's own epoch carries `log_start` too. Its fingerprint is in a field that the code does
-    not otherwise use, so releases up to 0.5.0 ignore it, and send -1.
+    not otherwise use.
     """
 
     __slots__ = (
@@ -214,6 +214,16 @@ class PeerFrame(_Message):
 
     def fields(self) -> tuple[Any, ...]:
         return self.sender, self.incarnation, self.seq, self.echo, self.pushes, self.acks
+
+    @property
+    def is_from_unsupported_release(self) -> bool:
+        """Whether the frame shows that its sender runs 0.9 or 0.10, which pass the check of the feature level.
+
+        Such a broker states no flush policy in its pushes, and echoes the policy of a push as part of `rewinds`.
+        """
+        if self.pushes:
+            return not self.pushes[0].flush_policy
+        return len(self.acks) > 0 and self.acks[0].rewinds > REWINDS_MASK
 
 
 def copy_if_small_slice(data: Buffer) -> Buffer:

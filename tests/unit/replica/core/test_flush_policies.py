@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from flyq.replica.core.frame_codec import decode_frame, encode_frame
-from flyq.replica.core.messages import REWINDS_BITS, PeerFrame
+from flyq.replica.core.messages import GAP, REWINDS_BITS, PartitionAck, PeerFrame
 from tests.support.replica.replicas import TP, Bench, batch
 
 POLICIES = ("group", "interval", "os")
@@ -53,45 +53,29 @@ def test_only_the_current_leader_sets_the_policy():
     assert bench.replica.store.policy == "os"
 
 
-@pytest.mark.parametrize(("high_watermark", "flushed"), [(0, 1), (1, 0)])
-def test_a_follower_flushes_for_an_older_leader_only_if_that_waits(high_watermark, flushed):
-    bench = Bench(2, "os")
+@pytest.mark.parametrize("own", POLICIES)
+def test_a_follower_flushes_at_once_for_a_leader_that_states_no_policy(own):
+    bench = Bench(2, own)
     epoch = bench.state.leader_epoch
-    bench.push(epoch=epoch)
-    bench.advance(60)
-    bench.push(batch(0, epoch), epoch=epoch)
+    bench.push(batch(0, epoch), epoch=epoch, flush_policy="")
     bench.run()
-    assert bench.log.flushed_offset == 0
-    bench.advance(0.5)
-    bench.push(prev=(0, epoch), epoch=epoch, high_watermark=high_watermark)
-    bench.run()
-    assert bench.acks()[-1].flushed == flushed
+    assert bench.acks()[-1].flushed == bench.log.flushed_offset == 1
 
 
-@pytest.mark.parametrize(
-    ("echoed", "flushed", "deferring"), [(ECHOED_POLICY, 0, {3}), (ECHOED_POLICY, 1, set()), (0, 0, set())]
-)
-def test_an_older_follower_that_does_not_flush_leaves_the_isr(echoed, flushed, deferring):
+def test_a_write_waits_for_the_flush_of_a_follower_that_ignores_the_policy():
     bench = Bench(1, "group")
     bench.produce("a")
     bench.run()
     bench.ack(2, 1)
-    for _ in range(2):
-        bench.ack(3, 1, flushed, rewinds=echoed)
-        bench.advance(5)
-    assert bench.replica.leader.pusher.deferring_flushes == deferring
-    assert {tuple(proposal.isr) for proposal in bench.out.isr_proposals} == ({(1, 2)} if deferring else set())
+    bench.ack(3, 1, 0, rewinds=ECHOED_POLICY)
+    assert not bench.outcomes()
+    bench.ack(3, 1, 1, rewinds=ECHOED_POLICY)
+    assert bench.outcomes() == {"a": (0, 1)}
 
 
-def test_an_older_follower_rejoins_an_idle_partition_once_the_cluster_sets_the_policy():
+def test_a_rejection_that_echoes_the_policy_rewinds_the_leader():
     bench = Bench(1, "group")
-    bench.produce("a")
-    bench.run()
-    bench.ack(2, 1)
-    for _ in range(2):
-        bench.ack(3, 1, 0, rewinds=ECHOED_POLICY)
-        bench.advance(5)
-    assert bench.replica.leader.pusher.deferring_flushes == {3}
-    bench.replica.configure(bench.log.config, bench.now)  # the leader already had that policy
-    bench.ack(3, 1, rewinds=ECHOED_POLICY)
-    assert not bench.replica.leader.pusher.deferring_flushes
+    progress = bench.replica.leader.pusher.followers[3]
+    rewinds, epoch = progress.rewinds, bench.state.leader_epoch
+    bench.replica.acknowledged(3, 1, PartitionAck(*TP, epoch, rewinds | ECHOED_POLICY, GAP, hint=0), bench.now)
+    assert progress.rewinds == rewinds + 1
