@@ -22,7 +22,7 @@ _STREAMS = b"stream"
 
 
 def waiting_error(reason: str) -> BrokerBusy:
-    """Return the error for a join that must wait. Every released client retries after `BrokerBusy`."""
+    """Return the error for a join that must wait. A native client retries after `BrokerBusy`."""
     return BrokerBusy(reason, {OTHER_PROTOCOL: True})
 
 

@@ -159,8 +159,8 @@ class NativeThrottle(ConnectionThrottle):
         now, rates = self._loop.time(), _RATES.get(key, ())
         refusing = max(0.0, self._refuses_writes_until - now) if key == PRODUCE.key else 0.0
         delay = max(self._delay(now, rates), refusing)
-        # `throttle_ms` pauses all of a released client's requests, even after the quota is raised. So its requests are
-        # queued instead, unless it only writes: a queued write occupies memory, and is sent again if it is refused.
+        # `throttle_ms` pauses all requests of a client that ignores `api_throttle_ms`, even after the quota is raised.
+        # So they are queued instead, unless it only writes: a queued write occupies memory, and is resent if refused.
         if rates == WRITE_RATES and not self._consumes:
             pause = delay
         else:

@@ -16,7 +16,7 @@ CLOSED_AFTER_TLS = "closed_after_tls"
 """The detail of a `BrokerUnreachable` from a broker that may have refused a client certificate without an alert."""
 LOGIN_REQUIRED = "authentication required"
 LIMIT_REACHED = "the broker has reached its limit of"
-"""How the message of a broker without a free connection starts, in every release."""
+"""How the message of a broker without a free connection starts. Clients match it, so it must not change."""
 CONNECTION_LIMIT = "connection_limit"
 """The detail of a `NotReady` from such a broker."""
 
@@ -34,8 +34,8 @@ def is_refusal(error: FlyqError) -> bool:
 async def certificate_refusal(address: str, context: SSLContext, error: BaseException | None) -> FlyqError | None:
     """Return an error if the client's certificate explains why a broker closed a new TLS connection with `error`.
 
-    In TLS 1.3, the broker checks the certificate only after the client has finished its handshake. Brokers up to 0.6.0
-    then close without an alert, and a reset can discard the alert of a later one, so the certificate is examined too.
+    In TLS 1.3, the broker checks the certificate only after the client has finished its handshake. A reset can then
+    discard its alert, so the certificate is examined too.
     """
     certificate = await asyncio.to_thread(client_certificate, context)
     if certificate is not None and certificate.expires_ms <= SystemClock().wall_ms():

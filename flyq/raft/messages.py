@@ -129,7 +129,7 @@ class SnapshotChunk(_Wire, frozen=True):
     sent_at: U62
     data: Annotated[bytes, Meta(max_length=RAFT_CHUNK_BYTES)]
     voters: bytes = b""
-    """The snapshot's encoded voters. Omitted if empty, which is the form that 0.3.0 reads (V11)."""
+    """The snapshot's encoded voters. Omitted on the wire until the voters have changed (V11)."""
 
 
 class SnapshotReply(_Wire, frozen=True):
@@ -150,14 +150,14 @@ class TimeoutNow(_Wire, frozen=True):
 
 
 class TermQuery(_Wire, frozen=True):
-    """Announces a rejoin, without changing the peer's term. Only nodes up to 0.3.0 need the response (V11)."""
+    """Announces a rejoin, without changing the peer's term. `nonce` is unused."""
 
     term: U62
     nonce: U62
 
 
 class TermReply(_Wire, frozen=True):
-    """The response to a `TermQuery`. `rejoin` is set if the responder is itself rejoining."""
+    """The response of a node of 0.11.0 to a `TermQuery`. It is ignored, and never sent."""
 
     term: U62
     nonce: U62

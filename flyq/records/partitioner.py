@@ -23,7 +23,6 @@ from typing import Protocol, TypeAlias
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host import accelerator
-from flyq.model.feature_levels import FNV_PARTITIONERS_LEVEL
 from flyq.model.registry import Registry
 
 
@@ -171,8 +170,3 @@ PARTITIONERS.register(KAFKA_MURMUR2, partial(KafkaKeyHash, murmur2))
 PARTITIONERS.register(KAFKA_CRC32, partial(KafkaKeyHash, zlib.crc32))
 PARTITIONERS.register(KAFKA_FNV1A, partial(KafkaKeyHash, fnv1a_absolute))
 PARTITIONERS.register(KAFKA_FNV1A_REFERENCE, partial(KafkaKeyHash, fnv1a_masked))
-
-
-def partitioner_level(name: str) -> int:
-    """Return the feature level from which every broker has a partitioner, which it needs for HTTP requests."""
-    return FNV_PARTITIONERS_LEVEL if name in (KAFKA_FNV1A, KAFKA_FNV1A_REFERENCE) else 1

@@ -15,7 +15,7 @@ from flyq.net.peer.transport import Hello, Receiver
 class ControlChannel:
     """A transport that uses the links of a `TlsTransport`, and must be started before it.
 
-    A peer counts as connected once it has offered the channel too, which releases up to 0.4.0 never do.
+    A peer counts as connected once it has offered the channel too.
     """
 
     port = 0

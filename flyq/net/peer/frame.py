@@ -23,7 +23,7 @@ KIND_PONG: Final = 4
 KIND_CONTROL: Final = 5
 KINDS: Final = (KIND_HELLO, KIND_MESSAGE, KIND_PING, KIND_PONG, KIND_CONTROL)
 CONTROL_OFFER: Final = b"control"
-"""The body of a ping whose sender accepts `KIND_CONTROL`. Releases up to 0.4.0 treat it as an ordinary ping."""
+"""The body of a ping whose sender accepts `KIND_CONTROL`. The peer sends none before it has received this."""
 
 INITIAL_BUFFER_SIZE: Final = 2_048
 """The size of a reader's buffer until its peer is identified."""

@@ -1,8 +1,8 @@
 """Measure one connection's round trips with pings, without I/O (B7). Times are in seconds.
 
 A ping's body is `sent:u64`, and its pong's is `sent:u64 busy:u64`, in microseconds. `busy` is the total time for which
-the responder's timer was late or it was handling this connection's messages. Releases up to 0.3.0 ignore the body of a
-ping, and send an empty pong.
+the responder's timer was late or it was handling this connection's messages. Any other ping, such as an offer
+of the control channel, gets an empty pong.
 
 Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules.
 """
@@ -72,7 +72,7 @@ class RoundTrips:
         return _PONG.pack(*_PING.unpack(ping), int(self.busy_seconds * _MICROSECONDS))
 
     def record_pong(self, pong: Buffer, now: float) -> None:
-        """Record a response. One without times counts as prompt, so that an older peer is never suspected wrongly."""
+        """Record a response. One without times confirms the connection, but is no sample of its round trip."""
         if len(pong) != _PONG.size:
             self._confirmed_at = now
             return

@@ -42,16 +42,13 @@ class Hello(msgspec.Struct, frozen=True):
     voters: tuple[int, ...] = ()
     """The founding voters after `cluster grow`, else empty. Both sides must agree, unless `voters_changed` (RF21)."""
     duplicate: bool = False
-    """Set in a reply to refuse the connecting node, because another process has the same node id.
-
-    Older FlyQ versions treat such a reply as a malformed hello.
-    """
+    """Set in a reply to refuse the connecting node, because another process has the same node id."""
     voters_changed: bool = False
-    """Whether the sender has a voter entry or a recovery id (V8). Releases up to 0.3.0 refuse such a hello."""
+    """Whether the sender has a voter entry or a recovery id (V8)."""
     recovery: int = 0
     """The id of the last forced recovery. Both sides must agree (V9)."""
     removed: bool = False
-    """Set in a reply to refuse a decommissioned node. Releases up to 0.4.0 treat it as a malformed hello."""
+    """Set in a reply to refuse a decommissioned node."""
 
 
 class Refusal(enum.Enum):

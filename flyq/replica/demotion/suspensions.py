@@ -1,7 +1,7 @@
 """The brokers whose automatic demotion is suspended (B15). Times are in seconds.
 
-Suspensions travel in the delay reports. In the metadata they would need a new feature level, which is unavailable
-during an upgrade, when they are needed, and would end a rollback.
+Suspensions travel in the delay reports. In the metadata they would need a new feature level, which cannot be
+activated during an upgrade, when they are needed.
 """
 
 from __future__ import annotations

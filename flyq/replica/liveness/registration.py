@@ -40,7 +40,7 @@ class Registration:
         lossy: Collection[PartitionId] = (),
         damaged: Collection[PartitionId] = (),
         rack: str | None = None,
-        level: int = 1,
+        level: int,
     ) -> None:
         self._broker_id = broker_id
         self._endpoints = dict(endpoints)

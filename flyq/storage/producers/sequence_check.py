@@ -34,12 +34,10 @@ _DEFAULT_DELIVERY_TIMEOUT_MS: Final = 120_000
 """The default delivery timeout. A producer that last wrote less than this long ago may still be retrying."""
 
 
-def check_sequences(
-    table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_ms: int, may_evict: bool = False
-) -> list[int] | None:
+def check_sequences(table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_ms: int) -> list[int] | None:
     """Return None if all batches are new. Otherwise return, per batch, `NEW` or the base offset of the original batch.
 
-    With `may_evict`, a new producer is accepted even if the table is full; the append then evicts another producer.
+    A new producer is accepted even if the table is full; the append then evicts another producer.
 
     Raises `FencedProducer`, `UnknownProducer`, `OutOfOrderSequence`, `TooManyProducers`, and `DuplicateSequence`,
     whose `below` detail says that the original batch is somewhere below that offset.
@@ -57,9 +55,9 @@ def check_sequences(
         ):
             return None
         if state is None and isinstance(batches, ResumingBatches) and not _may_be_retrying(table, header, now_ms):
-            _check_producer_limit(table, 0, now_ms, may_evict)
+            _check_producer_limit(table, 0, now_ms)
             return None
-        result = _check_batch(table, header, state, None, 0, now_ms, may_evict)
+        result = _check_batch(table, header, state, None, 0, now_ms)
         return None if result == NEW else [result]
     if _continue_known_producers(table, batches, now_ms):
         return None
@@ -73,7 +71,7 @@ def check_sequences(
             results.append(NEW)
             continue
         state, previous = table.live(producer_id, now_ms), last_in_request.get(producer_id)
-        result = _check_batch(table, header, state, previous, new_producers, now_ms, may_evict)
+        result = _check_batch(table, header, state, previous, new_producers, now_ms)
         results.append(result)
         if result == NEW:
             new_producers += state is None and previous is None
@@ -122,7 +120,6 @@ def _check_batch(
     previous: tuple[int, int] | None,
     new_producers: int,
     now_ms: int,
-    may_evict: bool,
 ) -> int:
     """Check one batch. `previous` is its producer's epoch and last sequence after the request's earlier batches."""
     first, epoch = header.base_sequence, header.producer_epoch
@@ -139,7 +136,7 @@ def _check_batch(
                     f"producer {header.producer_id} is unknown (its state expired or was lost), and its batch starts "
                     f"at sequence {first}; bump the producer epoch and restart at sequence 0"
                 )
-            _check_producer_limit(table, new_producers, now_ms, may_evict)
+            _check_producer_limit(table, new_producers, now_ms)
             return NEW
         previous = state.epoch, state.last_sequence
     if epoch < previous[0]:
@@ -183,29 +180,28 @@ def _duplicate_offset(header: BatchHeader, state: ProducerState | None, expected
     )
 
 
-def _check_producer_limit(table: ProducerTable, new_producers: int, now_ms: int, may_evict: bool) -> None:
+def _check_producer_limit(table: ProducerTable, new_producers: int, now_ms: int) -> None:
     if len(table) + new_producers < table.limit:
         return
     table.expire(now_ms)
-    if len(table) + new_producers >= table.limit and (reason := _rejection_reason(table, may_evict)):
+    if len(table) + new_producers >= table.limit and (reason := _rejection_reason(table)):
         raise TooManyProducers(reason)
 
 
-def _rejection_reason(table: ProducerTable, may_evict: bool) -> str:
-    if not may_evict:
-        cause = "none can be evicted until all brokers are upgraded"
-    elif table.evicted.is_full:
-        cause = "too many were evicted in the last 24 hours; reuse clients and producers"
-    else:
+def _rejection_reason(table: ProducerTable) -> str:
+    if not table.evicted.is_full:
         return ""
-    return f"new producers are refused: the partition has reached its limit of {table.limit:,}, and {cause}"
+    return (
+        f"new producers are refused: the partition has reached its limit of {table.limit:,}, and too many were evicted "
+        "in the last 24 hours; reuse clients and producers"
+    )
 
 
-def limit_problem(table: ProducerTable, now_ms: int, may_evict: bool) -> str:
+def limit_problem(table: ProducerTable, now_ms: int) -> str:
     """Return why the producer limit needs an operator's attention, or an empty string."""
     if len(table) < table.limit:
         return ""
-    if reason := _rejection_reason(table, may_evict):
+    if reason := _rejection_reason(table):
         return reason
     if table.longest_idle_ms(now_ms) >= _DEFAULT_DELIVERY_TIMEOUT_MS:
         return ""

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from flyq.model.errors import CorruptState
 from flyq.raft.machine_types import Received, Role, RosterChanged, SnapshotTaken, TransferRequest
-from flyq.raft.messages import Message, SnapshotChunk, TermQuery, TermReply, VoteReply, VoteRequest
+from flyq.raft.messages import Message, VoteReply, VoteRequest
 from flyq.raft.store import offline
 from tests.sim.raft.checks import Checker, demand
 from tests.sim.raft.config import MS, SECOND, quiet
@@ -393,15 +393,4 @@ def stale_roster() -> Scripted:
     c.only({2, 3, 4})
     c.wait(lambda: c.nodes[2].machine.voters == (0, 2, 3), "node 2 to follow node 3")
     demand(all(b != 4 for _, b, _ in c.sent), "V10: a node outside the roster gets the log")
-    return c
-
-
-def older_release_rejoins() -> Scripted:
-    c = Scripted(3, snapshot_every=5)
-    c.wipe(2)
-    c.wait(lambda: c.nodes[2].full_on_disk, "the rejoin")
-    chunks = [message for _, _, message in c.sent if isinstance(message, SnapshotChunk)]
-    demand(bool(chunks) and not any(chunk.voters for chunk in chunks), "V11: 0.3.0 cannot read the snapshot")
-    c.deliver_event(c.nodes[1], Received(2, c.nodes[2].process_id, TermQuery(0, 77)))
-    demand((1, 2, TermReply(c.nodes[1].disk.term, 77, False)) in c.sent, "V11: 0.3.0 cannot rejoin")
     return c

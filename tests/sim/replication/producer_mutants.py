@@ -50,10 +50,10 @@ def p1_epochs_are_reused() -> Patches:
 def p3_combined_requests_are_checked_separately() -> Patches:
     """P3: requests that share a write are not checked against each other, so a quick retry is appended twice."""
 
-    def separately(self: Log, batches: Any, may_evict: bool = False) -> Any:
+    def separately(self: Log, batches: Any) -> Any:
         if len(batches) == 1:
-            return check(self, batches, may_evict)
-        return next(filter(None, (check(self, [batch], may_evict) for batch in batches)), None)
+            return check(self, batches)
+        return next(filter(None, (check(self, [batch]) for batch in batches)), None)
 
     check = Log.check_sequences
     yield Log, "check_sequences", separately
@@ -127,9 +127,9 @@ def f6_reset_receives_current_windows() -> Patches:
 def _accepting(*errors: type[FlyqError]) -> Any:
     """Return a sequence check that accepts the batches it should reject with one of `errors`."""
 
-    def lenient(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
+    def lenient(table: Any, batches: Any, now_ms: int) -> Any:
         try:
-            return check_sequences(table, batches, now_ms, may_evict)
+            return check_sequences(table, batches, now_ms)
         except errors:
             return None
 
@@ -140,8 +140,8 @@ def _accepting(*errors: type[FlyqError]) -> Any:
 def p3_duplicates_are_appended() -> Patches:
     """P3: a duplicate batch is appended again."""
 
-    def again(table: Any, batches: Any, now_ms: int, may_evict: bool) -> None:
-        check_sequences(table, batches, now_ms, may_evict)
+    def again(table: Any, batches: Any, now_ms: int) -> None:
+        check_sequences(table, batches, now_ms)
 
     yield log_module, "check_sequences", again
 
@@ -225,14 +225,14 @@ def p4_producers_never_expire() -> Patches:
 def p4_sequences_do_not_wrap() -> Patches:
     """P4: sequence numbers do not wrap around."""
 
-    def no_wrap(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
+    def no_wrap(table: Any, batches: Any, now_ms: int) -> Any:
         for _, header in batches:
             if (
                 header.producer_id >= 0
                 and header.base_sequence + header.last_offset_delta > producer_state.SEQUENCE_MASK
             ):
                 raise OutOfOrderSequence
-        return check_sequences(table, batches, now_ms, may_evict)
+        return check_sequences(table, batches, now_ms)
 
     yield log_module, "check_sequences", no_wrap
 
@@ -262,10 +262,10 @@ def p2_snapshots_omit_evicted_ids() -> Patches:
 def p3_evicted_producers_are_accepted() -> Patches:
     """P3: the retry of an evicted producer's first batch is appended again."""
 
-    def accept(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
+    def accept(table: Any, batches: Any, now_ms: int) -> Any:
         header = batches[0][1]
         if header.base_sequence == 0 and table.live(header.producer_id, now_ms) is None:
             return None
-        return check_sequences(table, batches, now_ms, may_evict)
+        return check_sequences(table, batches, now_ms)
 
     yield log_module, "check_sequences", accept

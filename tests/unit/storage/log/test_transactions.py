@@ -270,7 +270,7 @@ def test_verify_accepts_markers_and_reports_a_damaged_file(log: Log) -> None:
 
 
 def check(log: Log, data: bytearray) -> list[int] | None:
-    return log.check_sequences([(0, parse_header(data))], may_evict=True)
+    return log.check_sequences([(0, parse_header(data))])
 
 
 @pytest.mark.parametrize("restart", [False, True])
@@ -301,7 +301,7 @@ def test_eviction_keeps_open_transactions_and_does_not_fence_transactional_produ
     continued = transactional(1, b"version 1", sequence=2)
     with pytest.raises(UnknownProducer):
         check(log, continued)
-    assert log.check_sequences(ResumingBatches([(0, parse_header(continued))]), may_evict=True) is None
+    assert log.check_sequences(ResumingBatches([(0, parse_header(continued))])) is None
     with pytest.raises(FencedProducer):
         check(log, encode_batch([NOW], None, [b"v"], producer=(4, 0, 0)))
     put(log, transactional(6, b"e"), transactional(7, b"f"))

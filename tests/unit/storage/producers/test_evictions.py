@@ -24,7 +24,7 @@ IDS = [0, 1, PAGE_IDS - 1, PAGE_IDS, 7 << 38 | 2, 2**63 - 1]
 
 def send(table: ProducerTable, producer_id: int, sequence: int = 0, now_ms: int = 0) -> bool:
     """Offer a batch as a leader does, and return whether it was appended."""
-    if check_sequences(table, [(0, header(producer_id, sequence))], now_ms, may_evict=True) is not None:
+    if check_sequences(table, [(0, header(producer_id, sequence))], now_ms) is not None:
         return False
     table.appended(producer_id, 0, sequence, 0, 0, now_ms)
     return True
@@ -70,18 +70,17 @@ def test_evicted_ids_are_bounded_and_expire() -> None:
         send(table, page * PAGE_IDS, now_ms=page)
     with pytest.raises(TooManyProducers, match="too many were evicted"):
         send(table, 5, now_ms=PRODUCER_EXPIRY_MS - 1)
-    assert "refused" in limit_problem(table, PRODUCER_EXPIRY_MS - 1, may_evict=True)
+    assert "refused" in limit_problem(table, PRODUCER_EXPIRY_MS - 1)
     assert send(table, 5, now_ms=PRODUCER_EXPIRY_MS)
     assert 0 not in table.evicted and PAGE_IDS in table.evicted
 
 
 def test_the_limit_is_reported_only_while_it_can_fail_a_send() -> None:
     table = ProducerTable(limit=1)
-    assert not limit_problem(table, 0, may_evict=False)
+    assert not limit_problem(table, 0)
     send(table, 1)
-    assert "DeliveryUnknown" in limit_problem(table, 119_999, may_evict=True)
-    assert not limit_problem(table, 120_000, may_evict=True)
-    assert "until all brokers are upgraded" in limit_problem(table, 120_000, may_evict=False)
+    assert "DeliveryUnknown" in limit_problem(table, 119_999)
+    assert not limit_problem(table, 120_000)
 
 
 @pytest.mark.slow
@@ -99,9 +98,9 @@ def test_an_eviction_survives(tmp_path: Path, event: str) -> None:
     else:
         log = reopen(log, clean=event == "stop")
     with pytest.raises(FencedProducer, match="evicted"):
-        log.check_sequences([(0, header(0, 0))], may_evict=True)
-    assert log.check_sequences([(0, header(2, 0))], may_evict=True) == [2]
-    assert log.check_sequences([(0, header(last + 1, 0))], may_evict=True) is None
+        log.check_sequences([(0, header(0, 0))])
+    assert log.check_sequences([(0, header(2, 0))]) == [2]
+    assert log.check_sequences([(0, header(last + 1, 0))]) is None
 
 
 def test_compaction_keeps_the_batch_headers_of_evicted_producers(tmp_path: Path) -> None:

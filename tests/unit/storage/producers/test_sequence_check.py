@@ -14,6 +14,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import PRODUCER_EXPIRY_MS
 from flyq.records.header import BatchHeader
+from flyq.storage.producers.evictions import EvictedProducers
 from flyq.storage.producers.sequence_check import NEW, check_sequences
 from flyq.storage.producers.state import SEQUENCES, ProducerTable
 from tests.support.storage.batch_headers import header
@@ -124,7 +125,8 @@ def test_one_bad_batch_refuses_all(table: ProducerTable, headers: list[BatchHead
 
 
 def test_producers_are_bounded(table: ProducerTable) -> None:
-    """Expired producers make room; no other producer is evicted for a new one."""
+    """While no further eviction can be recorded, only expired producers make room."""
+    table.evicted = EvictedProducers(max_pages=0)
     table.appended(2, 0, 0, 0, 200, 1000)
     assert check_batches(table, header(7, 0), now_ms=1000) is None
     with pytest.raises(TooManyProducers):
