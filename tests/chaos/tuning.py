@@ -8,8 +8,7 @@ from flyq.model.limits import KIB
 
 SETTINGS = (
     "one-replica", "produce-quota", "fetch-quota", "slow-links", "backlog", "compaction", "short-timeouts",
-    "small-broker-limits", "small-client-limits", "small-journal", "no-journal", "racks", "lowest-level",
-    "broker-settings",
+    "small-broker-limits", "small-client-limits", "small-journal", "no-journal", "racks", "broker-settings",
 )  # fmt: skip
 TIERED = "tiered"
 """A further setting, which is drawn only on request."""
@@ -71,8 +70,6 @@ class Tuning(frozenset[str]):
             | self._when("small-broker-limits", _SMALL_BROKER_LIMITS)
             | self._when("small-journal", {"FLYQ_STORAGE__JOURNAL_BYTES": "256KiB"})
             | self._when("no-journal", {"FLYQ_STORAGE__JOURNAL_BYTES": "0"})
-            # As in an upgraded cluster, the workloads then raise the feature level during the faults.
-            | self._when("lowest-level", {"FLYQ_BROKER__INITIAL_FEATURE_LEVEL": "1"})
         )
 
     def of_broker(self, seed: int, broker_id: int) -> dict[str, str]:

@@ -16,7 +16,7 @@ from flyq.cli.state.placement import leader_warnings, loss_warnings
 from flyq.client.admin.planner import Planner
 from flyq.metadata.commands import commands as c
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic, SpreadCoordinators
-from flyq.model.feature_levels import COORDINATORS_LEVEL
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import TopicPartition
 from flyq.model.racks import choose_voters
 from flyq.model.reports.survival import Layout, Partition
@@ -31,7 +31,7 @@ class History:
         self.racks = dict(enumerate(self.random.sample(racks, len(racks)), 1))
         for broker in self.racks:
             self.start(broker)
-        self.cluster.do(c.SetFeatureLevel(COORDINATORS_LEVEL))
+        self.cluster.do(c.SetFeatureLevel(HIGHEST_LEVEL))
         self.cluster.do(CreateOffsetsTopic())
         self.voters = choose_voters(self.racks, self.racks, 3)
         self.warnings: list[str] = []
@@ -51,7 +51,7 @@ class History:
         return {rack for group in groups for rack, count in Counter(map(self.racks.get, group)).items() if count > 1}
 
     def start(self, broker, **options):
-        self.cluster.register(broker, rack=self.racks[broker], level=COORDINATORS_LEVEL, **options)
+        self.cluster.register(broker, rack=self.racks[broker], level=HIGHEST_LEVEL, **options)
         self.catch_up()
 
     def catch_up(self):

@@ -101,7 +101,6 @@ async def rig(tmp_path):
         yield made
 
 
-@pytest.mark.lowest_level
 async def test_refused_settings_change_nothing(rig):
     for key, value in [
         ("cleanup.policy", "compact,delete"),
@@ -116,7 +115,7 @@ async def test_refused_settings_change_nothing(rig):
     await rig.admin.alter_cluster_configs({"cleanup.policy": "compact"})
     with pytest.raises(InvalidConfig, match=r"cleanup\.policy=compact"):
         await rig.create()
-    assert rig.broker.core.image.feature_level < 13 and not list(rig.store.iterdir())
+    assert not rig.broker.core.image.remote.store_id and not list(rig.store.iterdir())
 
 
 async def test_a_later_default_neither_compacts_nor_blocks_a_tiered_topic(rig):
@@ -130,7 +129,6 @@ async def test_a_later_default_neither_compacts_nor_blocks_a_tiered_topic(rig):
 
 
 @pytest.mark.parametrize("has_store", [False, True])
-@pytest.mark.lowest_level
 async def test_the_kafka_port_takes_the_settings_only_with_a_store(tmp_path, has_store):
     async with (
         started(tmp_path, tmp_path / "store" if has_store else None) as rig,
@@ -145,7 +143,7 @@ async def test_the_kafka_port_takes_the_settings_only_with_a_store(tmp_path, has
         image = rig.broker.core.image
         assert codes == [0, 0 if has_store else Code.INVALID_CONFIG]
         assert image.topic("orders").configs["local.retention.ms"] == ("1000" if has_store else "-2")
-        assert (image.feature_level == 13) == has_store
+        assert bool(image.remote.store_id) == has_store
 
 
 async def test_turning_tiering_off_needs_consent_and_empties_the_prefix(rig):

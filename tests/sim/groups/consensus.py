@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from flyq.metadata.commands.commands import Command, encode_command
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.machine import MetadataMachine, Outcome
+from flyq.metadata.machine import Outcome
+from tests.support.replica.metadata import empty_machine
 
 
 class Consensus:
     """`committed[i]` is (command, outcome) of index i + 1."""
 
     def __init__(self) -> None:
-        self.machine = MetadataMachine("sim")
+        self.machine = empty_machine("sim")
         self.empty = self.machine.image
         self.committed: list[tuple[Command, Outcome]] = []
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from flyq.client.group.member import State
-from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic, DeleteTopic, SetFeatureLevel
+from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic, DeleteTopic
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic, DeleteGroup, OffsetReset, ResetOffsets, SetGroup
 from flyq.metadata.image.group_image import GroupState
-from flyq.model.feature_levels import START_OFFSETS_LEVEL, UNUSED_GROUPS_LEVEL
 from flyq.model.messages.group import ASSIGNED
 from tests.sim.groups.broker import UP, Broker
 from tests.sim.groups.consumer import Consumer, NonMember
@@ -37,10 +36,6 @@ class Faults:
     def begin(self) -> None:
         world, rng = self.world, self.world.rng
         world.run_until(world.now + 10, lambda: all(b.state == UP for b in world.brokers.values()))
-        if world.seed % 2:
-            level = START_OFFSETS_LEVEL if world.seed % 4 == 1 else UNUSED_GROUPS_LEVEL
-            world.commit(SetFeatureLevel(level))
-            assert world.consensus.image.feature_level == level
         world.commit(CreateOffsetsTopic(rng.choice((1, 2, 4))))
         world.commit(CreateTopic("a", rng.choice((1, 3, 6)), 1))
         world.commit(CreateTopic("b", 2, 1))

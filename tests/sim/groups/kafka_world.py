@@ -12,11 +12,9 @@ from flyq.client.group.member import State
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.handover import Handover
 from flyq.groups.members import MemberResponse, Output, Wait
-from flyq.metadata.commands.commands import SetFeatureLevel
 from flyq.metadata.commands.group_commands import CommitKafkaOffsets, KafkaCommit, KafkaOffset, SetClassicGroup
 from flyq.metadata.image.group_image import GroupState
 from flyq.model.errors import FlyqError, InconsistentGroupProtocol, InvalidRequest
-from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages.kafka_group import JoinGroupResponse, SyncGroupResponse
 from tests.sim.groups.broker import UP, Broker
 from tests.sim.groups.faults import GROUPS, Faults
@@ -220,7 +218,6 @@ class KafkaWorld(World):
 class KafkaFaults(Faults):
     def begin(self) -> None:
         super().begin()
-        self.world.commit(SetFeatureLevel(KAFKA_LEVEL))
         self.weights |= {"kafka client starts": 3.0, "kafka client fails": 2.0, "consumer starts": 0.5}
         self.weights |= {"deploy starts a client": 3.0, "deploy stops the members": 1.0}
         for _ in range(4):

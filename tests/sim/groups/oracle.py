@@ -16,7 +16,6 @@ from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry
 from flyq.metadata.image.records import GroupsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.metadata.snapshot.snapshot import encode_image
-from flyq.model.feature_levels import START_OFFSETS_LEVEL, UNUSED_GROUPS_LEVEL
 from tests.sim.groups.broker import TOMBSTONE_MS
 
 if TYPE_CHECKING:
@@ -104,9 +103,7 @@ class Oracle:
         self, command: Command, outcome: Outcome, group_id: bytes, old: GroupState | None, new: GroupState | None
     ) -> None:
         old, now = old or GroupState(), new or GroupState()
-        if outcome.before.feature_level < UNUSED_GROUPS_LEVEL:
-            require(new is None or not new.is_unused, "O4: an unused group is kept below its feature level")
-        elif new is None:
+        if new is None:
             require(isinstance(command, g.DeleteGroup | g.ExpireOffsets), "O4: a group was removed by", command)
             require(not len(old.members), "O4: a group was removed with its members")
             self.world.counts["unused group removed"] += old.is_unused
@@ -152,7 +149,6 @@ class Oracle:
                 require(max(previous_entry.time_ms, old.emptied_ms) < command.before_ms, "O4: expired too early")
             elif isinstance(command, AddPartitions | CreateTopic):
                 self.world.counts["start offset"] += 1
-                require(outcome.before.feature_level >= START_OFFSETS_LEVEL, "a start offset below its feature level")
                 require(
                     previous_entry is None and entry is not None and entry.offset == 0,
                     "a wrong start offset:",

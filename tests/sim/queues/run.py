@@ -28,12 +28,13 @@ def run_seed(
         seed, seed % 5 == 0 and not faults if planned is None else planned, seed % 2 == 1 if parks is None else parks
     )
     injector, draw = Faults(world, faults), world.draw
+    page_records = draw.page_records or partition.MIN_PAGE_RECORDS
     try:
         with (
             patch.object(leader, "unfinished_limit", lambda offsets: world.max_unfinished),
             patch.object(leader, "has_room_for_pages", lambda offsets: world.max_unfinished == draw.max_unfinished),
             patch.object(parking, "SPARSE_FRACTION", 0.7),
-            patch.multiple(partition, LONG_WAIT_MS=LONG_WAIT_MS, MIN_PAGE_RECORDS=draw.page_records or 1),
+            patch.multiple(partition, LONG_WAIT_MS=LONG_WAIT_MS, MIN_PAGE_RECORDS=page_records),
             patch.multiple(partition, MAX_PARKED_RECORDS=draw.max_parked, MAX_UNFINISHED_RECORDS=draw.max_unfinished),
         ):
             while world.steps < steps:

@@ -51,7 +51,7 @@ def test_a_mutant_is_detected(name: str) -> None:
 
 
 def test_every_rule_has_a_mutant() -> None:
-    assert {name.partition("_")[0] for name in MUTANTS} == {f"q{number}" for number in range(1, 18)}
+    assert {name.partition("_")[0] for name in MUTANTS} == {f"q{number}" for number in range(1, 17)}
 
 
 def test_every_mutant_applies_to_the_current_source() -> None:

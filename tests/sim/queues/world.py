@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from flyq.metadata.commands.commands import Command, CreateTopic, RegisterBroker, SetFeatureLevel, encode_command
+from flyq.groups.share.partition import MAX_PARKED_RECORDS
+from flyq.metadata.commands.commands import Command, CreateTopic, RegisterBroker, encode_command
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic, JoinGroup, RemoveMember, SetGroup
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.partitions import elect_unclean
@@ -16,12 +17,13 @@ from flyq.metadata.image.image import PartitionState
 from flyq.metadata.image.records import PartitionsChanged
 from flyq.metadata.image.replay import replay_all
 from flyq.metadata.image.share_configs import DELIVERY_LIMIT, LOCK_MS, MAX_LOCKS
-from flyq.metadata.machine import MetadataMachine
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from tests.sim.queues.broker import Broker
 from tests.sim.queues.clients import Client, KafkaConsumer, Worker
 from tests.sim.queues.events import Scheduler
 from tests.sim.queues.logs import Log, Record
 from tests.sim.queues.oracle import Oracle
+from tests.support.replica.metadata import empty_machine
 
 
 class Draw(NamedTuple):
@@ -39,8 +41,8 @@ class Draw(NamedTuple):
     fatal_seconds: float
     restart_seconds: float
     page_records: int = 0
-    """The fewest records of a page, or 0 if the cluster stays below the feature level for pages."""
-    max_parked: int = 0
+    """The fewest records of a page, or 0 for the product's minimum, which a run is too short to reach."""
+    max_parked: int = MAX_PARKED_RECORDS
 
 
 def draw_settings(rng: Random, planned: bool) -> Draw:
@@ -71,19 +73,18 @@ class World(Scheduler):
         if parks:
             pages = {"page_records": self.rng.choice((1, 2, 3)), "max_parked": self.rng.choice((3, 1000, 1000))}
             self.draw = draw = draw._replace(**pages)
-            self.after(self.rng.choice((0, 0, 1)), self.commit, SetFeatureLevel(10))
         self.partitions = range(draw.partitions)
         self.max_unfinished = draw.max_unfinished
         self.letters_fail_until = self.proposal_loss = 0.0
-        self.machine = MetadataMachine("0" * 32)
+        self.machine = empty_machine("0" * 32)
         self.images = [self.machine.image]
         self.brokers: dict[int, Broker] = {}
         self.clients: list[Client] = []
         self.oracle = Oracle(self)
         numbers = range(1, draw.brokers + 1)
         for number in numbers:
-            self.commit(RegisterBroker(number, 1, bytes([number] * 16), {}, level=10)).unwrap()
-        for command in (SetFeatureLevel(9), CreateOffsetsTopic(1), CreateTopic("jobs", draw.partitions, draw.brokers)):
+            self.commit(RegisterBroker(number, 1, bytes([number] * 16), {}, level=HIGHEST_LEVEL)).unwrap()
+        for command in (CreateOffsetsTopic(1), CreateTopic("jobs", draw.partitions, draw.brokers)):
             self.commit(command).unwrap()
         self.topic = self.index
         self.coordinator_epoch = self.machine.image.groups.partition_of(self.group).leader_epoch

@@ -5,7 +5,8 @@ from __future__ import annotations
 
 from flyq.metadata.commands.commands import Command, encode_command
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.machine import MetadataMachine, Outcome
+from flyq.metadata.machine import Outcome
+from tests.support.replica.metadata import empty_machine
 
 CLUSTER = "sim"
 
@@ -14,7 +15,7 @@ class Consensus:
     """`committed[i]` is the outcome of index i + 1. `leader` is the node that leads Raft, or None."""
 
     def __init__(self) -> None:
-        self.machine = MetadataMachine(CLUSTER)
+        self.machine = empty_machine(CLUSTER)
         self.empty = self.machine.image
         self.committed: list[Outcome] = []
         self.leader: int | None = None

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.metadata.commands.commands import DemoteBroker, MarkSlow, SetFeatureLevel
-from flyq.model.feature_levels import DEMOTION_LEVEL
+from flyq.metadata.commands.commands import DemoteBroker, MarkSlow
 from tests.sim.replication.faults import Faults
 
 
@@ -21,11 +20,9 @@ class Demotions:
         self._world.propose(0, self._rng.choice((mark, DemoteBroker(broker.broker_id, demoted))))
 
     def _watch(self) -> None:
-        """Raise the level, and cancel demotions once the faults have ended. A delayed proposal can still arrive."""
+        """Cancel demotions once the faults have ended. A delayed proposal can still arrive."""
         world, image = self._world, self._world.consensus.image
         world.after(0.3, self._watch)
-        if image.topics and image.feature_level < DEMOTION_LEVEL:
-            world.propose(0, SetFeatureLevel(DEMOTION_LEVEL))
         for broker in sorted(image.demoted):
             world.counts["demoted"] += 1
             if world.healing:

@@ -16,8 +16,7 @@ from typing import NamedTuple
 from flyq.app.kubernetes import rollout
 from flyq.app.kubernetes.api import Rollout
 from flyq.app.kubernetes.pod import Pod, Release
-from flyq.metadata.commands.commands import CreateTopic, PartitionAtEpoch, Resign, SetFeatureLevel
-from flyq.model.feature_levels import REASSIGNMENT_LEVEL
+from flyq.metadata.commands.commands import CreateTopic, PartitionAtEpoch, Resign
 from flyq.raft.machine_types import TransferRequest
 from tests.sim.replication.clients import Request
 from tests.sim.replication.network import PEER
@@ -95,8 +94,6 @@ class HealingRun:
         ids = self._rng.sample(sorted(world.nodes), len(world.nodes))
         self._victim, self._second = ids[0], self._rng.choice(ids[1:3])
         replicas = [[ids[0], ids[1], ids[2]], [ids[1], ids[2], ids[0]], [ids[2], ids[0], ids[-2]]]
-        world.propose(0, SetFeatureLevel(REASSIGNMENT_LEVEL))
-        world.run_until(world.now + 1)
         world.propose(0, CreateTopic("orders", PARTITIONS, 3, {"min.insync.replicas": "2"}, replicas=replicas))
         world.run_until(world.now + 3)
         self._acknowledged_at = dict.fromkeys(world.partitions(), world.now)

@@ -48,8 +48,6 @@ class Fault(NamedTuple):
     kind: str
     links: tuple[Link, ...]
     topics: tuple[tuple[int, int], ...] = TOPICS
-    has_control_channel: bool = True
-    """Links to releases up to 0.4.0 have none (B10)."""
 
 
 def _links(victim: int, others: tuple[int, ...], ports: tuple[str, ...], direction: str = "both") -> tuple[Link, ...]:
@@ -89,7 +87,6 @@ def _faults() -> dict[str, Fault]:
         faults[f"{name}: full"] = Fault(brokers, None, "full", links)
     for name in ("all: full", "follower: full both"):
         faults[f"{name}, then a power cut"] = faults[name]._replace(victim=1)
-    faults["controller: peer cut, upgrade"] = faults["controller: peer cut both"]._replace(has_control_channel=False)
     return faults
 
 
@@ -101,7 +98,6 @@ class LinkFault:
 
     def __init__(self, fault: Fault, seed: int) -> None:
         self.world = RaftWorld(seed, fault.brokers)
-        self.world.has_control_channel = fault.has_control_channel
         self._fault, self._faults = fault, RaftFaults(self.world)
         self._liveness = Liveness(self._faults)
         self._ever_fenced: set[int] = set()

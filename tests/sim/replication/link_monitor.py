@@ -41,8 +41,7 @@ class LinkMonitor:
                 self._send(port, world.nodes[peer].links._on_ping, port, round_trips.ping(now))
         measured = self.connectivity()
         for peer in self._survey.due_queries(measured, bool(broker.successors()), now):
-            if world.has_control_channel:
-                self._send(RAFT, world.nodes[peer].links._on_query, now)
+            self._send(RAFT, world.nodes[peer].links._on_query, now)
         links, image, leader = self._survey.update(measured, now), broker.image, broker.raft_leader()
         for caller, callee in world.refusing:
             if caller == broker.id and broker.sessions is not None and links.may_have_exited(callee):
@@ -101,7 +100,7 @@ class LinkMonitor:
     # -- the control channel ----------------------------------------------------------------------------------
 
     def repeat_heartbeat(self, controller, heartbeat) -> None:
-        if self._world.has_control_channel and self.connectivity().peer_port_delivers(controller):
+        if self.connectivity().peer_port_delivers(controller):
             self._send(RAFT, self._world.nodes[controller].links._on_heartbeat, heartbeat)
 
     def _on_heartbeat(self, sender, heartbeat) -> None:

@@ -41,7 +41,7 @@ MUTANTS = {
         "two followers: raft cut in", FunctionEdit(LinkReport.update, "state.silent >= DOWN_SECONDS", "False")
     ),
     "b8_the_controller_trusts_itself": Mutant(
-        "controller: peer cut, upgrade",
+        "controller: raft slow in",
         FunctionEdit(ControllerSuspicion.tick, "len(failing) >= MIN_SUSPECT_LINKS", "False"),
     ),
     "b8_a_suspect_controller_fences": Mutant(

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions, SetFeatureLevel
+from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import FlyqError
-from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from tests.sim.replication.disks import RESERVE
 from tests.sim.replication.faults import Faults
@@ -141,9 +140,6 @@ class Liveness:
     def _delete_during_outage(self, served: list[PartitionId]) -> None:
         world, rng = self._world, self._rng
         moving = [partition for partition in served if rng.random() < 0.4]
-        if moving:
-            world.propose(0, SetFeatureLevel(HIGHEST_LEVEL))
-            self._wait(0.2)
         for partition in moving:
             target = PartitionTarget(*partition, rng.sample(sorted(world.nodes), rng.choice((2, 3))))
             world.propose(0, ReassignPartitions([target], 8_000))

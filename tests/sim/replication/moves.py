@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions, SetFeatureLevel
+from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions
 from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.model.feature_levels import REASSIGNMENT_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.replica.core.leader import Leader
 from tests.sim.replication.ledger import Batch
@@ -34,9 +33,7 @@ class Moves:
         world.oracle.moves.check_throttles()
         if (state := self._faults.any_partition()) is None:
             return
-        if world.consensus.image.feature_level < REASSIGNMENT_LEVEL:
-            world.propose(0, SetFeatureLevel(REASSIGNMENT_LEVEL))
-        elif state.reassignment is not None and rng.random() < 0.5:
+        if state.reassignment is not None and rng.random() < 0.5:
             self._propose(state, None)
             if rng.random() < 0.5:
                 world.after(rng.choice((0.005, 0.05)), self._propose, state, list(state.target))

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flyq.metadata.commands.commands import Command, encode_command
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import StorageFailed, StorageFull
 from flyq.model.limits import RAFT_DISK_MARGIN
 from flyq.raft.journal_format import KIND_COMMAND, Entry
@@ -31,6 +30,7 @@ from tests.sim.replication.consensus import CLUSTER
 from tests.sim.replication.link_monitor import LinkMonitor
 from tests.sim.replication.node import DOWN, STARTING, Node
 from tests.sim.replication.raft_consensus import DIRECTORY, US, Member
+from tests.support.replica.metadata import empty_machine
 from tests.support.storage.sim_filesystem import SimFileSystem
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class RaftBroker(Node):
         super().__init__(world, node_id, seed)
         self.raft = Member(node_id, seed + 7, self.fs, world.settings.config(node_id))
         self.raft.initialise()
-        self.metadata = MetadataMachine(CLUSTER)
+        self.metadata = empty_machine(CLUSTER)
         self.links = LinkMonitor(self)
         self.commit = 0
         self.restoring: SnapshotData | None = None
@@ -80,7 +80,7 @@ class RaftBroker(Node):
         """Load the snapshot, and apply the entries that are known to be committed."""
         raft, world = self.raft, self.world
         machine = raft.begin(world.microseconds())
-        self.metadata = MetadataMachine(CLUSTER)
+        self.metadata = empty_machine(CLUSTER)
         self.applied, self.commit, self.restoring = 0, machine.commit, None
         self._applying, self._tick_at, self._due = False, float("inf"), world.now + TICK
         if machine.snapshot is not None:

@@ -40,7 +40,6 @@ class RaftWorld(World):
         self.writer_stalled_until: dict[int, float] = {}
         self.proposals: dict[int, tuple[int, Proposal]] = {}
         self.tickets = 0
-        self.has_control_channel = True
         self.refusing: set[tuple[int, int]] = set()
         """The (caller, callee) pairs for which a firewall refuses connections to the peer port."""
         super().__init__(seed, brokers, with_raft(node_class))
@@ -178,7 +177,7 @@ class RaftWorld(World):
         elif leader == proposal.proposer:
             self.deliver(Message("proposal", leader, leader, proposal))
         else:
-            port = RAFT if self.has_control_channel and entry_broker.links.has_both_ports(leader) else PEER  # B10
+            port = RAFT if entry_broker.links.has_both_ports(leader) else PEER  # B10
             for when in self.network.arrivals(proposal.proposer, leader, self.now, port):
                 self.at(when, self.deliver, Message("proposal", proposal.proposer, leader, proposal))
 

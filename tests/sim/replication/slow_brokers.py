@@ -12,8 +12,7 @@ import sys
 from itertools import permutations, product
 from typing import NamedTuple
 
-from flyq.metadata.commands.commands import CreateTopic, DemoteBroker, SetFeatureLevel
-from flyq.model.feature_levels import DEMOTION_LEVEL
+from flyq.metadata.commands.commands import CreateTopic, DemoteBroker
 from flyq.raft.machine_types import TransferRequest
 from flyq.replica.demotion.delay_report import REPORT_SECONDS, DelayReporter, Usage
 from flyq.replica.demotion.demoter import Demoter
@@ -117,7 +116,7 @@ class SlowBrokerRun:
             self._check_return()
         else:
             self._write(NAMED_SECONDS)
-            assert self._image.feature_level < DEMOTION_LEVEL, "M9: the level rose in a healthy cluster"
+            assert not self._image.demoted, "B13: a broker of a healthy cluster is demoted"
         self._faults.heal()
         self._liveness.check_idle()
 
@@ -182,8 +181,6 @@ class SlowBrokerRun:
     def _check_demotion(self) -> None:
         world, victim, fault = self.world, self._victim.id, self._scenario.fault
         if fault == "operator":
-            world.propose(0, SetFeatureLevel(DEMOTION_LEVEL))
-            self._write(1)
             world.propose(0, DemoteBroker(victim, True))
         else:
             assert self._write(NAMED_SECONDS, lambda: bool(self._image.demoted)), "B13: the slow broker is not marked"

@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from flyq.metadata.commands.commands import CreateTopic, PartitionTarget, ReassignPartitions, SetFeatureLevel
+from flyq.metadata.commands.commands import CreateTopic, PartitionTarget, ReassignPartitions
 from tests.sim.replication.faults import Faults
 from tests.sim.replication.run import run_seed
 from tests.sim.replication.world import World
@@ -107,7 +107,6 @@ def test_a_flush_fails_on_a_sole_replica_that_has_not_applied_its_reassignment()
         world.begin(broker)
     world.elect()
     world.run_until(3.0)
-    world.apply_command(SetFeatureLevel(5))
     world.apply_command(CreateTopic("t", 1, 1, {"flush.policy": "interval", "flush.ms": "500"}, replicas=[[1]]))
     world.run_until(4.0)
     [partition] = world.partitions()

@@ -7,7 +7,7 @@ from itertools import permutations
 
 import pytest
 
-from flyq.metadata.commands.commands import CreateTopic, FenceBroker, SetFeatureLevel
+from flyq.metadata.commands.commands import CreateTopic, FenceBroker
 from flyq.records import fingerprints
 from flyq.replica import reconcile, steps
 from flyq.replica.core import comparison
@@ -42,7 +42,6 @@ class Script:
         self.converge()
         configs = {"min.insync.replicas": str(min_insync)}
         if replicas:
-            world.apply_command(SetFeatureLevel(5))
             world.apply_command(CreateTopic("t", 3, len(replicas[0]), configs, replicas=replicas))
         else:
             world.apply_command(CreateTopic("t", 3, 3, configs))

@@ -19,7 +19,6 @@ from flyq.metadata.commands.commands import (
     DropReplica,
     FenceBroker,
     PartitionAtEpoch,
-    SetFeatureLevel,
     UncleanRecover,
 )
 from flyq.metadata.commands.remote_commands import (
@@ -33,7 +32,6 @@ from flyq.metadata.commands.remote_commands import (
 from flyq.metadata.machine import Outcome
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import CorruptLog, LeaseExpired, NotReady, StorageFull
-from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_end, object_name
 from flyq.model.tiered_config import DELETE_ON_DISABLE, LOCAL_RETENTION_BYTES, REMOTE_STORAGE, is_tiered
@@ -472,7 +470,6 @@ class TieredFaults(Faults):
 
     def create_topic(self) -> None:
         if not self.world.consensus.image.remote.store_id:
-            self.world.apply_command(SetFeatureLevel(HIGHEST_LEVEL))
             self.world.apply_command(RecordRemoteStore("0" * 32))
         super().create_topic()
 

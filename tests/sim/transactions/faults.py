@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from flyq.metadata.commands.commands import AllocateProducerIds, SetFeatureLevel
+from flyq.metadata.commands.commands import AllocateProducerIds
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.commands.transaction_commands import AbortTransaction, ChangeTransactions, ExpireTransactionalId
-from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL, TRANSACTIONS_LEVEL
+from flyq.metadata.image.transaction_image import TransactionHistory
 from tests.sim.replication.compacting import CompactingFaults
 from tests.sim.replication.faults import Faults
 from tests.sim.replication.node import Node
@@ -57,20 +57,23 @@ class TransactionFaults(Faults):
             model.sequences, model.expiry = 2**31, float("inf")
 
     def begin(self) -> None:
-        super().begin()
         world = self.world
         world.attempts.knows_outcomes = self.rng.random() < 0.75
-        world.decide(
-            SetFeatureLevel(TRANSACTION_HISTORY_LEVEL if world.attempts.knows_outcomes else TRANSACTIONS_LEVEL)
-        )
-        if not world.attempts.knows_outcomes and self.rng.random() < 0.7:  # the cluster is upgraded under load
-            world.after(self.rng.expovariate(1.0), world.propose, 0, SetFeatureLevel(TRANSACTION_HISTORY_LEVEL))
+        if not world.attempts.knows_outcomes:
+            self._start_without_marker_history()
+        super().begin()
         world.decide(CreateOffsetsTopic(2))
         first = world.decide(AllocateProducerIds(1, PRODUCER_IDS))["first"]
         world.producer_ids = iter(range(first, first + PRODUCER_IDS))
         world.workers.start()
         if self.rng.random() < 0.4:
             self.change_network_quality()
+
+    def _start_without_marker_history(self) -> None:
+        """Treat every topic as one of an upgraded cluster, whose earlier markers the metadata did not record (T11)."""
+        consensus = self.world.consensus
+        transactions = consensus.empty.transactions.changed({}, history=TransactionHistory(first_topic_id=2**31))
+        consensus.empty = consensus.machine.image = consensus.empty.with_transactions(0, transactions)
 
     def load(self) -> None:
         """Read, and write some records outside transactions."""
@@ -113,7 +116,7 @@ class TransactionFaults(Faults):
     def expire_ids(self) -> None:
         """Drop a worker's id, often while the worker is paused and a successor has taken the id over and gone idle."""
         world = self.world
-        if world.consensus.image.feature_level < TRANSACTION_HISTORY_LEVEL or not (worker := self._any_worker()):
+        if not (worker := self._any_worker()):
             return
         pause = self.rng.choice((0.0, 0.4))
         if pause:

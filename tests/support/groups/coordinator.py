@@ -10,10 +10,11 @@ from flyq.groups.members import MemberResponse, Moment, Propose
 from flyq.metadata.commands.commands import BrokerEndpoint, Command, CreateTopic, RegisterBroker, encode_command
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.image.delta import delta_between, groups_delta
-from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FlyqError, error_from_code
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.protocol.codec import decode_message, encode_message
+from tests.support.replica.metadata import empty_machine
 
 G = b"g"
 
@@ -22,7 +23,7 @@ class Bench:
     """Two brokers, broker 1 coordinates everything; proposals are applied when `settle` runs."""
 
     def __init__(self) -> None:
-        self.machine = MetadataMachine("c")
+        self.machine = empty_machine("c")
         self.index = 0
         self.now = 100.0
         self.lease = True
@@ -30,8 +31,9 @@ class Bench:
         self.responses: dict[Any, GroupHeartbeatResponse] = {}
         self.proposed: list[Propose] = []
         self.seq = 0
+        endpoints = {"client": BrokerEndpoint("h", 1)}
         for broker in (1, 2):
-            self.apply(RegisterBroker(broker, 1, bytes(8), {"client": BrokerEndpoint("h", 1)}, None, [(1, bytes(8))]))
+            self.apply(RegisterBroker(broker, 1, bytes(8), endpoints, None, [(1, bytes(8))], level=HIGHEST_LEVEL))
         self.apply(CreateTopic("t", 4, 1))
         self.topic = 3
         self.apply(CreateOffsetsTopic(1))

@@ -6,6 +6,7 @@ from flyq.groups.members import Moment
 from flyq.groups.share.inputs import Demand, Span
 from flyq.groups.share.leader import ShareLeader
 from flyq.metadata.commands.commands import encode_command
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.messages.share import ACCEPT, Acknowledgement
 from flyq.model.request import Peer
 from tests.formats.write_metadata import share_machine
@@ -28,6 +29,7 @@ class Log:
 class World:
     def __init__(self):
         self.machine, self.now, self.index = share_machine(2), 0.0, 100
+        self.machine.image = self.machine.image.with_feature_level(self.machine.image.index, HIGHEST_LEVEL)
         self.clock_error = 0
         self.restart()
 

@@ -15,6 +15,7 @@ from flyq.metadata.image.delta import delta_between
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.replay import replay
 from flyq.model.errors import FlyqError
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.records.builder import build_batch
 from flyq.records.checks.validation import check_produced
@@ -28,6 +29,7 @@ from flyq.replica.removed_replicas import PeerCall
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
 from tests.support.clock import ManualClock
+from tests.support.replica.metadata import empty_image
 
 CLUSTER = "test-cluster"
 BROKER = 1
@@ -67,14 +69,15 @@ class Cluster:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.image = MetadataImage(CLUSTER)
+        self.image = empty_image(CLUSTER)
         self.index = 0
         self.deleted: dict[int, TopicState] = {}
         self.manager: PartitionManager | None = None
         self.fatal: list[FlyqError] = []
         self.peer_call: PeerCall | None = None
         self.topic_defaults: dict[str, str] = {}
-        self.apply(RegisterBroker(BROKER, 1, b"n" * 16, {"client": BrokerEndpoint("127.0.0.1", 1)}))
+        endpoints = {"client": BrokerEndpoint("127.0.0.1", 1)}
+        self.apply(RegisterBroker(BROKER, 1, b"n" * 16, endpoints, level=HIGHEST_LEVEL))
 
     def apply(self, command: object) -> int:
         before = self.image
@@ -122,8 +125,7 @@ class Moving(Cluster):
     def __init__(self, directory):
         super().__init__(directory)
         for broker in (1, 2):
-            self.apply(c.RegisterBroker(broker, 2, b"n" * 16, {}, level=5))
-        self.apply(c.SetFeatureLevel(5))
+            self.apply(c.RegisterBroker(broker, 2, b"n" * 16, {}, level=HIGHEST_LEVEL))
         self.id = PartitionId(self.create("orders", 1), 0)
 
     def move(self, broker):

@@ -11,7 +11,7 @@ import msgspec
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.image.delta import Delta, PartitionChange
-from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
+from flyq.metadata.image.image import PartitionState, TopicState
 from flyq.model.errors import FlyqError, LogClosed
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
@@ -29,6 +29,7 @@ from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flusher import Flusher
 from flyq.storage.manager import LogManager
 from tests.support.clock import ManualClock
+from tests.support.replica.metadata import empty_image
 from tests.support.replica.state import replication_state
 
 CLUSTER = "test-cluster"
@@ -72,7 +73,7 @@ class Bench:
         self.fatal: list[FlyqError] = []
         flusher: Flusher = self.flusher  # type: ignore[assignment]
         self.context = ReplicaContext(self.logs, flusher, self.clock, self.fatal.append, disk_reserve=None, remote=None)
-        self.image = MetadataImage(CLUSTER)
+        self.image = empty_image(CLUSTER)
         shared = replication_state(1, self.image, lease=EndlessLease(1), write_refused=self.context.write_refused)
         self.partitions: dict[PartitionId, Partition] = {}
         self.driver = ReplicationDriver(

@@ -8,7 +8,7 @@ import msgspec
 
 from flyq.metadata.commands.commands import AlterTopicConfigs, CreateTopic, RegisterBroker, encode_command
 from flyq.metadata.image.image import PartitionState
-from flyq.metadata.machine import MetadataMachine
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
@@ -24,6 +24,7 @@ from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
 from tests.support.clock import ManualClock
+from tests.support.replica.metadata import empty_machine
 from tests.support.replica.state import replication_state
 from tests.support.storage.sim_filesystem import SimFileSystem
 
@@ -39,10 +40,10 @@ class Bench:
     """Broker `me` of three, with its replica of partition 4/0 (replicas 1, 2, 3)."""
 
     def __init__(self, me: int, policy: str = "group", *, min_insync: int = 2, catch_up: int = 0) -> None:
-        self.machine = MetadataMachine("c")
+        self.machine = empty_machine("c")
         self.index = 0
         for broker in (1, 2, 3):
-            self.commit(RegisterBroker(broker, 1, bytes(8), {}, tried=[(1, bytes(8))]))
+            self.commit(RegisterBroker(broker, 1, bytes(8), {}, tried=[(1, bytes(8))], level=HIGHEST_LEVEL))
         configs = {"flush.policy": policy, "min.insync.replicas": str(min_insync), "segment.bytes": "4096"}
         self.commit(CreateTopic("t", 1, 3, configs))
         self.fs, self.clock = SimFileSystem(1), ManualClock()
@@ -123,7 +124,7 @@ class Bench:
         """Deliver a push from the leader (default: broker 1)."""
         fields = {"epoch_start": 0, "high_watermark": 0, "log_start": 0, "horizon": 0, "generation": 0, "rewinds": 0}
         sender = extra.pop("sender", 1)
-        fields |= extra
+        fields |= {"flush_policy": "os"} | extra  # the weakest policy, so that the replica keeps its own
         previous = {"prev_offset": prev[0], "prev_epoch": prev[1]}
         push = PartitionPush(*TP, epoch, data=b"".join(batches), **previous, **fields)
         self.replica.pushed(sender, push, self.now)

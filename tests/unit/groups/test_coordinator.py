@@ -15,6 +15,7 @@ from flyq.metadata.commands.group_commands import (
     Commit,
     CommitOffsets,
     CommittedOffset,
+    DeleteGroup,
     RemoveMember,
     SetGroup,
     SetMember,
@@ -126,7 +127,8 @@ def test_reassigned_partitions_are_counted() -> None:
     bench.coordinator.fence(G, b"m1", bench.moment())
     bench.coordinator.fence(G, b"m2", bench.moment())
     bench.settle(50)
-    assert bench.machine.image.groups.group(G) is None  # type: ignore[union-attr]
+    assert bench.machine.image.groups.group(G).is_unused  # type: ignore[union-attr]
+    bench.apply(DeleteGroup(1, G, bench.moment().wall_ms))
     assert G not in counted
 
 
@@ -140,7 +142,7 @@ def test_operators_fence() -> None:
     bench.settle(44)
     assert bench.state(b"m1")
     bench.settle(2)
-    assert bench.machine.image.groups.group(G) is None  # type: ignore[union-attr]
+    assert bench.machine.image.groups.group(G).is_unused  # type: ignore[union-attr]
     assert not bench.coordinator._groups
 
 
@@ -235,7 +237,7 @@ def test_o4_a_new_coordinator_waits_longer_than_a_session() -> None:
     bench.rest()
     assert bench.state(b"m1")
     bench.settle(0.1)
-    assert bench.machine.image.groups.group(G) is None  # type: ignore[union-attr]
+    assert bench.machine.image.groups.group(G).is_unused  # type: ignore[union-attr]
 
 
 def test_o4_a_new_coordinator_resumes_from_the_previous_state() -> None:

@@ -14,11 +14,9 @@ from flyq.groups.handover import DELAY_SECONDS, WARNING_SECONDS, Handover
 from flyq.groups.members import KafkaHeartbeat, KafkaShareHeartbeat, Moment, Propose, Wait
 from flyq.groups.other_protocol import WAITING_SECONDS
 from flyq.metadata.commands import group_commands as g
-from flyq.metadata.commands.commands import SetFeatureLevel
 from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model import errors as e
-from flyq.model.feature_levels import SHARE_GROUPS_LEVEL
 from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import (
     JOIN,
@@ -39,9 +37,7 @@ class Rig(MetadataCluster):
     """Both coordinators of a broker. A request's token is its client's name."""
 
     def __init__(self) -> None:
-        super().__init__(0)
-        self.register(1, level=SHARE_GROUPS_LEVEL)
-        self.do(SetFeatureLevel(SHARE_GROUPS_LEVEL))
+        super().__init__(1)
         self.do(g.CreateOffsetsTopic(1))
         self.create("t", 2)
         self.moment, self.numbers = Moment(0.0, 1, True), count()
@@ -51,7 +47,7 @@ class Rig(MetadataCluster):
         self.fail_over()
 
     def fail_over(self) -> None:
-        self.register(1, level=SHARE_GROUPS_LEVEL)
+        self.register(1)
         image = decode_image(encode_image(self.image))
         self.coordinator = GroupCoordinator(1, image, self.moment)
         self.classic = ClassicCoordinator(1, image, self.moment, lambda: b"%d" % next(self.numbers))

@@ -13,14 +13,14 @@ from flyq.groups.classic import consumer_protocol
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.members import Moment, Propose
 from flyq.metadata.commands import group_commands as g
-from flyq.metadata.commands.commands import AddPartitions, DeleteTopic, SetFeatureLevel, encode_command
+from flyq.metadata.commands.commands import AddPartitions, DeleteTopic, encode_command
 from flyq.metadata.controller import group_draft
 from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.group_image import KafkaMember, MemberState
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model import errors as e
 from flyq.model import limits
-from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.feature_levels import HIGHEST_LEVEL, KAFKA_LEVEL
 from flyq.model.ids import START_MEMBER
 from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import Generation, Subscription, kafka_member_epoch
@@ -30,10 +30,8 @@ from tests.support.metadata.cluster import MetadataCluster
 class Rig(MetadataCluster):
     """Members are named by their tokens. `budget` is the number of proposals that will still be applied."""
 
-    def __init__(self, level: int = KAFKA_LEVEL) -> None:
-        super().__init__(0)
-        self.register(1, level=level)
-        self.do(SetFeatureLevel(level))
+    def __init__(self, level: int = HIGHEST_LEVEL) -> None:
+        super().__init__(1, level=level)
         self.do(g.CreateOffsetsTopic(1))
         self.topic = self.create("t", 2).topic_id
         self.moment, self.budget, self.numbers = Moment(0.0, 1, True), 1_000, count()
@@ -46,7 +44,7 @@ class Rig(MetadataCluster):
         return self.image.groups.group(b"g")
 
     def fail_over(self) -> None:
-        self.register(1, level=KAFKA_LEVEL)
+        self.register(1)
         self.epoch = self.image.groups.partitions[0].leader_epoch
         restored = decode_image(encode_image(self.image))
         assert restored == self.image
@@ -172,7 +170,7 @@ def test_new_coordinator_waits_a_session(rig: Rig) -> None:
     rig.wait(31)
     assert rig.group.classic.phase == "stable"
     rig.wait(1)
-    assert rig.group is None
+    assert rig.group.is_unused
 
 
 @pytest.mark.parametrize("failover", [False, True])
@@ -210,7 +208,7 @@ def test_kafka_commits_cause_no_start_offsets(rig: Rig) -> None:
     rig.do(AddPartitions(rig.topic, 3, 2))
     assert list(rig.group.offsets) == [(rig.topic, 0)]
     rig.do(DeleteTopic(rig.topic, 2))
-    assert rig.group is None
+    assert rig.group.is_unused
 
 
 def test_no_start_offset_is_written_beside_kafka_members(rig: Rig) -> None:

@@ -10,12 +10,10 @@ import pytest
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.members import KafkaHeartbeat, Moment, Propose
-from flyq.metadata.commands.commands import SetFeatureLevel
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.controller.controller import handle
 from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.replay import replay_all
-from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatRequest, kafka_member_epoch
 from tests.support.metadata.cluster import MetadataCluster
@@ -28,9 +26,7 @@ class Rig:
     """Every proposal is applied before the next request, which is the worst case."""
 
     def __init__(self, size):
-        cluster, ids = MetadataCluster(0), count()
-        cluster.register(1, level=KAFKA_LEVEL)
-        cluster.do(SetFeatureLevel(KAFKA_LEVEL))
+        cluster, ids = MetadataCluster(1), count()
         cluster.do(CreateOffsetsTopic(1))
         cluster.create("t", size)
         self.image, self.moment, self.size = cluster.image, Moment(0.0, 1, True), size

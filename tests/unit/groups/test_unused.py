@@ -5,15 +5,14 @@ from __future__ import annotations
 import pytest
 
 from flyq.groups.expiry import MAX_GROUPS_PER_COMMAND, UNUSED_GROUP_MS, expired
-from flyq.groups.unused import should_keep_unused_groups
 from flyq.metadata.commands import group_commands as g
-from flyq.metadata.commands.commands import DeleteTopic, SetFeatureLevel, encode_command
+from flyq.metadata.commands.commands import DeleteTopic, encode_command
 from flyq.metadata.controller import group_draft
 from flyq.metadata.image.group_image import OffsetEntry, total_group_cost
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model import errors as e
 from flyq.model import limits
-from flyq.model.feature_levels import KAFKA_LEVEL, UNUSED_GROUPS_LEVEL
+from flyq.model.feature_levels import HIGHEST_LEVEL, KAFKA_LEVEL
 from flyq.model.messages.group import Generation
 from tests.support.metadata.cluster import MetadataCluster
 
@@ -22,10 +21,8 @@ SETTINGS = {"session.timeout.ms": "9000"}
 
 
 class Rig(MetadataCluster):
-    def __init__(self, level=UNUSED_GROUPS_LEVEL, supported=UNUSED_GROUPS_LEVEL):
-        super().__init__(0)
-        self.register(1, level=supported)
-        self.do(SetFeatureLevel(level))
+    def __init__(self, level=HIGHEST_LEVEL):
+        super().__init__(1, level=level)
         self.do(g.CreateOffsetsTopic(1))
         self.topic = self.create("t").topic_id
 
@@ -77,21 +74,10 @@ def test_unused_group_is_kept_for_a_while(how):
 
 
 @every_way
-def test_older_levels_remove_the_group_at_once(how):
-    for supported in (KAFKA_LEVEL, UNUSED_GROUPS_LEVEL):
-        rig = Rig(KAFKA_LEVEL, supported)
-        command = rig.use(how)
-        assert should_keep_unused_groups(rig.image, command) == (supported == UNUSED_GROUPS_LEVEL)
-        rig.do(command)
-        assert not rig.partition.groups
-
-
-def test_group_with_offsets_does_not_need_the_level():
+def test_a_command_from_a_lower_level_removes_the_group_at_once(how):
     rig = Rig(KAFKA_LEVEL)
-    rig.commit()
-    leave = rig.join()
-    assert not should_keep_unused_groups(rig.image, leave)
-    assert not should_keep_unused_groups(rig.image, DeleteTopic(rig.topic, NOW))
+    rig.do(rig.use(how))
+    assert not rig.partition.groups
 
 
 @every_way

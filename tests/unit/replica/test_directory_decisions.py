@@ -28,8 +28,7 @@ class Directories(MetadataCluster):
     def __init__(self, *replicas):
         super().__init__(0)
         for broker in (1, 2, 3, 4):
-            self.register(broker, level=13)
-        self.do(c.SetFeatureLevel(13))
+            self.register(broker)
         self.do(c.CreateTopic("orders", 1, len(replicas), replicas=[list(replicas)]))
         self.id, self.deleted = self.state().id, {}
         self.identity = PartitionIdentity("c", self.id.topic_id, "orders", 0)
@@ -108,18 +107,18 @@ def decommission(cluster):
 
 def add_broker(cluster, starts):
     for _ in range(starts):
-        cluster.register(5, level=13)
+        cluster.register(5)
 
 
 HARMLESS = {
     "nothing": lambda cluster: None,
-    "own restart": lambda cluster: cluster.register(1, level=13),
+    "own restart": lambda cluster: cluster.register(1),
     "new broker": lambda cluster: add_broker(cluster, 1),
     "earlier recovery": lambda cluster: cluster.change(recovery_epoch=3),
     "deletion": Directories.delete,
 }
 DOUBTFUL = {
-    "other restart": lambda cluster: cluster.register(2, level=13),
+    "other restart": lambda cluster: cluster.register(2),
     "restart of a new broker": lambda cluster: add_broker(cluster, 2),
     "later recovery": lambda cluster: cluster.change(recovery_epoch=4),
     "decommissioning": decommission,

@@ -30,6 +30,7 @@ from flyq.model.errors import (
     UnknownPartition,
     UnknownTopicId,
 )
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
@@ -209,7 +210,7 @@ async def test_every_start_leads_in_a_new_epoch(tmp_path: Path) -> None:
         nonce = bytes([incarnation]) * 8
         known = cluster.image.brokers[BROKER]
         incarnations = [(known.incarnation, known.nonce), (incarnation, nonce)]
-        cluster.apply(RegisterBroker(BROKER, incarnation, nonce, {}, None, incarnations))
+        cluster.apply(RegisterBroker(BROKER, incarnation, nonce, {}, None, incarnations, level=HIGHEST_LEVEL))
         async with cluster.running() as manager:
             partition = manager.get(PartitionId(topic, 0))
             epochs.append(partition.leader_epoch)
@@ -233,6 +234,7 @@ def begin_incarnation(cluster: Cluster) -> MetadataImage:
         RegisterBroker(
             BROKER, next_incarnation, bytes([next_incarnation]) * 16, {"client": BrokerEndpoint("127.0.0.1", 1)},
             tried=tried, damaged=[*map(tuple, reported["damaged"])], lossy=[*map(tuple, reported["lossy"])],
+            level=HIGHEST_LEVEL,
         )
     )  # fmt: skip
     return cluster.image
@@ -242,7 +244,7 @@ def begin_incarnation(cluster: Cluster) -> MetadataImage:
 def of_two(tmp_path: Path) -> tuple[Cluster, PartitionId]:
     """A cluster of two brokers, and a partition that both have."""
     cluster = Cluster(tmp_path)
-    cluster.apply(RegisterBroker(2, 1, b"m" * 16, {"client": BrokerEndpoint("127.0.0.1", 2)}))
+    cluster.apply(RegisterBroker(2, 1, b"m" * 16, {"client": BrokerEndpoint("127.0.0.1", 2)}, level=HIGHEST_LEVEL))
     return cluster, PartitionId(cluster.apply(CreateTopic("orders", 1, 2, {}, 0)), 0)
 
 

@@ -9,6 +9,7 @@ from msgspec.structs import force_setattr
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands import commands as c
 from flyq.model.errors import RequestTimedOut, StorageFailed, StorageFull
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.replica.core.peer_restarts import PeerRestarts
 from flyq.replica.removed_replicas import shared_end
 from flyq.storage.datadir.peer_digests import write_peer_digests
@@ -28,9 +29,9 @@ class Removed(Moving):
             raise self.error
         return await self.leader.local_logs.removed_replicas.respond(1, body, memoryview(b""))
 
-    def move_and_restart(self, level=10):
+    def move_and_restart(self):
         self.move(2)
-        self.apply(c.RegisterBroker(2, 3, b"m" * 16, {}, level=level))
+        self.apply(c.RegisterBroker(2, 3, b"m" * 16, {}, level=HIGHEST_LEVEL))
 
     def on_disk(self):
         tails = find_tails(OsFileSystem(), str(self.directory))
@@ -96,12 +97,12 @@ async def test_only_what_the_leader_lacks_is_kept(cluster, value, kept, running)
         assert cluster.on_disk() == (False, kept)
 
 
-@pytest.mark.parametrize("fault", [RequestTimedOut(), StorageFailed(), "full disk", "old leader"])
+@pytest.mark.parametrize("fault", [RequestTimedOut(), StorageFailed(), "full disk"])
 async def test_the_log_stays_until_it_is_compared_or_its_topic_is_deleted(cluster, fault, monkeypatch):
     def full(*arguments):
         raise StorageFull
 
-    cluster.move_and_restart(9 if fault == "old leader" else 10)
+    cluster.move_and_restart()
     if fault == "full disk":
         monkeypatch.setattr(LogManager, "keep_tail", full)
     cluster.error = fault if isinstance(fault, Exception) else None
@@ -135,7 +136,6 @@ async def test_a_log_that_cannot_be_read_is_quarantined(cluster):
 async def test_a_recovery_without_a_restart_keeps_the_tail(cluster):
     known = cluster.image
     state = cluster.move(2).partition(cluster.id)
-    force_setattr(cluster.image.brokers[2], "level", 10)
     force_setattr(state, "recovery_epoch", state.leader_epoch)
     async with cluster.running(known=known) as manager:
         await manager.housekeeping()

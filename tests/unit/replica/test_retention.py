@@ -93,7 +93,7 @@ async def apply_longer_retention(log):
 
 async def enable_tiering_in_metadata(log):
     topic = TopicState(log.partition.topic, log.partition.id.topic_id, {"remote.storage.enable": "true"}, ())
-    log.bench.driver.shared.set_image(log.bench.image.with_topic(1, topic))
+    log.bench.driver.shared.image = log.bench.image.with_topic(1, topic)
 
 
 async def enable_tiering_in_log(log):
@@ -153,7 +153,7 @@ async def proposals(log, remote):
     """Visit the partition once with this remote log, and return the commands that were proposed."""
     bench, propose = log.bench, AsyncMock()
     logs = PersistentMap([] if remote is None else [(log.partition.id, remote)])
-    bench.driver.shared.set_image(replay(bench.image, 1, RemoteChanged(RemoteImage("store", logs))))
+    bench.driver.shared.image = replay(bench.image, 1, RemoteChanged(RemoteImage("store", logs)))
     tiering = Tiering(bench.context, bench.driver, Mock(), Mock(), propose, Mock(), 60, Mock(lost_objects=lambda _: ()))
     led = tiering._current(log.partition)
     tiering._visit(led)

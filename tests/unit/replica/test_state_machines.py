@@ -226,7 +226,7 @@ def test_an_added_broker_gets_a_whole_session_for_its_first_heartbeat() -> None:
 
 def test_registration_proposes_raises_and_is_done() -> None:
     machine = metadata(1)
-    registration = Registration(1, {}, lossy=[PartitionId(5, 0)], damaged=[PartitionId(6, 1)])
+    registration = Registration(1, {}, lossy=[PartitionId(5, 0)], damaged=[PartitionId(6, 1)], level=13)
     registration.set_incarnation(1, b"a" * 8, [(1, b"a" * 8)])
     assert (
         registration.stage(machine.image, 0.0) is Stage.INCREASE_INCARNATION

@@ -2,7 +2,6 @@
 
 import heapq
 import itertools
-import math
 import random
 
 import pytest
@@ -15,7 +14,7 @@ from flyq.replica.core.catch_up import (
     RESERVATION_SECONDS,
     CatchUpWindow,
 )
-from flyq.replica.core.links import HEARTBEAT_SECONDS, Link
+from flyq.replica.core.links import Link
 from flyq.replica.core.messages import PeerFrame
 from flyq.replica.core.outputs import Now
 
@@ -28,11 +27,11 @@ def at(seconds):
 
 
 class SharedLink:
-    """Leaders with endless backlogs. With `echo_interval`, the follower confirms frames only in its heartbeats."""
+    """Leaders with endless backlogs."""
 
-    def __init__(self, rate=MBIT_100, round_trip=0.001, batch=16_000, leaders=2, echo_interval=0, jitter=0):
+    def __init__(self, rate=MBIT_100, round_trip=0.001, batch=16_000, leaders=2, jitter=0):
         self.rate, self.round_trip = rate, round_trip
-        self._batch, self._echo_interval, self._jitter = batch, echo_interval, jitter
+        self._batch, self._jitter = batch, jitter
         self._now = self._free_at = 0.0
         self._events, self._numbers, self._random = [], itertools.count(1), random.Random(1)
         for _ in range(leaders):
@@ -40,7 +39,6 @@ class SharedLink:
 
     def add_leader(self, window=None):
         window = window or CatchUpWindow()
-        window.echo_delay = HEARTBEAT_SECONDS if self._echo_interval else 0.0
         self._push(window, 0)
         self._schedule(self._now + self._random.uniform(0, TICK_SECONDS), window, None)
 
@@ -53,8 +51,6 @@ class SharedLink:
         window.pushed(size, at(self._now))
         self._free_at = max(self._free_at, self._now) + size / self.rate
         echo_at = self._free_at + self.round_trip + self._random.uniform(0, self._jitter)
-        if self._echo_interval and size:
-            echo_at = math.ceil(echo_at / self._echo_interval) * self._echo_interval
         window.framed(self._schedule(echo_at, window, size), window.queued, self._now)
 
     def run(self, seconds):
@@ -86,7 +82,6 @@ class SharedLink:
         ({"round_trip": 0.2}, 0.2),
         ({"batch": 1_000_000}, 0.2),
         ({"jitter": 0.06}, 0.1),
-        ({"echo_interval": HEARTBEAT_SECONDS + TICK_SECONDS}, 0.2),
     ],
     ids=str,
 )

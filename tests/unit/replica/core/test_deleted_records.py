@@ -7,6 +7,7 @@ import pytest
 from flyq.metadata.commands.commands import RegisterBroker
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.remote_image import RemoteImage
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.remote_log import RemoteLog
 from flyq.records.builder import hole_batch
 from flyq.records.fingerprints import start_fingerprint
@@ -30,8 +31,8 @@ def replica(*batches):
 def leader(*batches, restarted=False):
     bench = replica(*batches)
     if restarted:
-        bench.commit(RegisterBroker(1, 2, bytes(8), {}, level=10))
-        bench.shared.set_image(bench.machine.image)
+        bench.commit(RegisterBroker(1, 2, bytes(8), {}, level=HIGHEST_LEVEL))
+        bench.shared.image = bench.machine.image
     bench.replica.store.compared = not restarted
     bench.apply_state(leader=2, leader_epoch=5, isr=(2,))
     bench.run()
@@ -71,6 +72,7 @@ def test_a_leader_adopts_the_start_before_the_follower_joins(fields):
 
 def test_a_restarted_leader_adopts_the_start_before_it_serves():
     bench = leader(restarted=True)
+    bench.ack(3, 4)
     bench.ack(1, 4, log_start=3, hint=DELETED, incarnation=2)
     assert not bench.replica.leader.serving
     bench.run()
@@ -89,7 +91,7 @@ def test_a_restarted_leader_adopts_the_start_before_it_serves():
         {"log_start": 3, "hint": DELETED, "incarnation": 2},
         {"log_start": 3, "hint": DELETED, "leader_epoch": 4},
     ],
-    ids=["old release", "lower", "higher", "past the end", "other epoch", "other records", "incarnation", "stale"],
+    ids=["no fingerprint", "lower", "higher", "past the end", "other epoch", "other records", "incarnation", "stale"],
 )
 def test_a_leader_deletes_nothing_without_proof(fields):
     bench = leader()
@@ -104,7 +106,7 @@ def test_a_leader_deletes_nothing_without_proof(fields):
 def test_a_tiered_leader_keeps_the_records_that_are_not_uploaded(uploaded, start):
     bench = leader()
     logs, image = PersistentMap([(bench.replica.id, RemoteLog("p", 0, uploaded))]), bench.shared.image
-    bench.shared.set_image(image.with_remote(image.index, RemoteImage("a" * 32, logs)))
+    bench.shared.image = image.with_remote(image.index, RemoteImage("a" * 32, logs))
     bench.ack(1, 4, log_start=3, hint=DELETED)
     bench.run()
     assert bench.log.log_start_offset == start

@@ -16,7 +16,7 @@ def one_write_behind(isr, *, demoted=True, min_insync=1, stopping=(), cancelled=
     """Follower 3 has stored the first of two committed records, and the leader then appends `third`."""
     bench = Bench(1, "os", min_insync=min_insync)
     bench.shared.stopping, bench.shared.demotion_cancelled = frozenset(stopping), frozenset(cancelled)
-    bench.shared.set_image(replay(bench.shared.image, 99, DemotionChanged(3, demoted, "")))
+    bench.shared.image = replay(bench.shared.image, 99, DemotionChanged(3, demoted, ""))
     bench.apply_state(isr=isr, partition_epoch=9)
     for end, name in enumerate(("first", "second", "third"), 1):
         if name == "third":

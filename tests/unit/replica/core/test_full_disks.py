@@ -31,7 +31,7 @@ def report(bench, *brokers, full=True, stalled=False):
     """Show the disk state of `brokers`. The partition's state stays as the test has set it."""
     for broker in brokers:
         changed = replace(bench.shared.image.brokers[broker], disk_full=full, disk_stalled=stalled)
-        bench.shared.set_image(bench.shared.image.with_broker(bench.index, changed))
+        bench.shared.image = bench.shared.image.with_broker(bench.index, changed)
     bench.replica.refresh(bench.now)
 
 
@@ -73,7 +73,7 @@ def test_l7_an_impaired_follower_returns_when_m_needs_it():
     bench = leader()
     bench.apply_state(isr=(1,), elr=(2,), partition_epoch=9)
     bench.commit(FenceBroker(2, 1))
-    bench.shared.set_image(bench.machine.image)
+    bench.shared.image = bench.machine.image
     report(bench, 3, full=False, stalled=True)
     proposed(bench)
     bench.apply_state(partition_epoch=10)
@@ -219,5 +219,5 @@ def test_s8_a_follower_is_catching_up_while_it_is_live_and_advances_outside_the_
     bench.ack(3, 4)
     assert pusher.is_catching_up(bench.now.seconds)
     bench.commit(FenceBroker(3, 1))
-    bench.shared.set_image(bench.machine.image)
+    bench.shared.image = bench.machine.image
     assert not pusher.is_catching_up(bench.now.seconds)

@@ -8,6 +8,7 @@ from flyq.metadata.image.throttles import Rates, throttled_replicas
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.broker_config import ALL_BROKERS, FOLLOWER_RATE, FOLLOWER_REPLICAS, LEADER_RATE, LEADER_REPLICAS
 from flyq.model.errors import InvalidConfig, InvalidRequest, UnknownBroker
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from tests.support.metadata.cluster import MetadataCluster
 from tests.support.replica.copying import add_replica, copied_bytes, leader
@@ -16,7 +17,7 @@ from tests.support.replica.replicas import TP
 
 def moving(replicas, configs, targets, brokers=3):
     """A cluster with one topic that is being reassigned, and its partitions."""
-    cluster = MetadataCluster.at_level(6, brokers)
+    cluster = MetadataCluster.at_level(HIGHEST_LEVEL, brokers)
     topic_id = cluster.do(c.CreateTopic("t", len(replicas), 1, configs, replicas=replicas))["topic_id"]
     cluster.do(c.ReassignPartitions([c.PartitionTarget(topic_id, *target) for target in enumerate(targets)]))
     return cluster, [PartitionId(topic_id, number) for number in range(len(replicas))]
@@ -31,7 +32,7 @@ def test_rates_apply_to_listed_replicas_and_leaders_share_that_of_a_follower():
     assert throttled_replicas(cluster.image, 1) == {(ids[0], 3): Rates(700, 500)}
     assert throttled_replicas(cluster.image, 2) == {(ids[1], 3): Rates(None, 500)}
     cluster.do(c.ReassignPartitions([c.PartitionTarget(*ids[1], None)]))
-    cluster.register(3, level=6)
+    cluster.register(3)
     assert throttled_replicas(cluster.image, 1) == {(ids[0], 3): Rates(700, 1000)}
     assert decode_image(encode_image(cluster.image)) == cluster.image
     cluster.do(c.AlterBrokerConfigs(3, remove=[FOLLOWER_RATE]))
@@ -41,7 +42,7 @@ def test_rates_apply_to_listed_replicas_and_leaders_share_that_of_a_follower():
 def test_invalid_settings_are_refused():
     with pytest.raises(InvalidRequest, match="feature level 6"):
         MetadataCluster.at_level(5).do(c.AlterBrokerConfigs(1, {LEADER_RATE: "1"}))
-    cluster = MetadataCluster.at_level(6)
+    cluster = MetadataCluster()
     with pytest.raises(UnknownBroker):
         cluster.do(c.AlterBrokerConfigs(9, {LEADER_RATE: "1"}))
     texts = "", "-1", "1M", "١", "5\x1c", str(2**63)

@@ -9,20 +9,18 @@ from flyq.metadata.commands.transaction_commands import (
     AddToTransaction,
     EndTransaction,
     ExpireTransactionalId,
-    ReportMarkerAt,
 )
 from flyq.metadata.image import marker_history
 from flyq.metadata.image.transaction_image import TransactionHistory
 from flyq.model.errors import PartitionOffline
-from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL
-from flyq.replica.core import markers
 from tests.support.replica.replicas import TP
 from tests.support.transactions.leader import PRODUCER, Leading
 
 
-def raise_level(leader, first_topic_id=0):
-    image = leader.machine.image.with_feature_level(leader.index, TRANSACTION_HISTORY_LEVEL)
-    transactions = image.transactions.changed({}, history=TransactionHistory(first_topic_id=first_topic_id))
+def forget_markers(leader):
+    """Leave the metadata as the upgrade of a cluster that recorded no markers does."""
+    image = leader.machine.image
+    transactions = image.transactions.changed({}, history=TransactionHistory(first_topic_id=TP.topic_id + 1))
     leader.machine.image = image.with_transactions(leader.index, transactions)
     leader.deliver()
 
@@ -31,7 +29,6 @@ def raise_level(leader, first_topic_id=0):
 def leader():
     """The open transaction has one record."""
     leader = Leading()
-    raise_level(leader)
     leader.write("first", 0)
     leader.replicate()
     return leader
@@ -126,23 +123,11 @@ def test_an_abort_before_the_feature_level_is_not_mistaken_for_a_commit():
     leader.write("first", 0)
     leader.replicate()
     finish(leader, False)
-    raise_level(leader, first_topic_id=TP.topic_id + 1)
+    forget_markers(leader)
     leader.reopen()
     finish(leader, True)
     recover(leader, 1)
     assert leader.stored() == ["data", ("abort", 0)]
-
-
-def test_a_report_from_before_the_feature_level_is_repeated_with_its_position():
-    leader = Leading()
-    leader.write("first", 0)
-    leader.replicate()
-    index = leader.end()
-    leader.replicate()
-    assert len(leader.reports()) == 1
-    raise_level(leader)
-    leader.advance(markers.REPORT_RETRY_SECONDS)
-    assert leader.reports() == [ReportMarkerAt(b"t", *TP, index, (1, 2))]
 
 
 def test_a_log_that_lacks_a_marker_without_a_recovery_is_damaged(leader):

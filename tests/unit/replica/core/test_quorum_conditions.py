@@ -34,7 +34,7 @@ def test_an_unreachable_member_leaves_only_if_enough_remain(min_insync, expected
     ids=["follower", "leader", "unfinished move", "move that it completes"],
 )
 def test_a_demoted_broker_stays_in_the_isr_only_to_lead_or_to_complete_a_move(leader, target, expected):
-    cluster = MetadataCluster.at_level(13, 4)
+    cluster = MetadataCluster(4)
     cluster.do(CreateTopic("orders", 1, 3, replicas=[[1, 2, 3]]))
     cluster.do(DemoteBroker(3, True))
     state = replace(cluster.state(), leader=leader)

@@ -9,6 +9,7 @@ import struct
 import pytest
 
 from flyq.metadata.commands.commands import RegisterBroker
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.records.builder import hole_batch
 from flyq.records.markers import marker_batch
 from flyq.replica.core.messages import AHEAD, GAP
@@ -24,15 +25,15 @@ from tests.support.replica.replicas import TP, Bench, batch
 from tests.support.storage.sim_filesystem import SimulatedCrash
 
 
-def follower(watermark=0, level=10, **state):
+def follower(watermark=0, restarted=True, **state):
     """Broker 2 has one record of epoch 1 and two of epoch 3. Broker 1 has restarted, and leads epoch 5."""
     bench = Bench(2)
     bench.apply_state(leader=1, leader_epoch=3)
     bench.push(batch(0, 1), batch(1, 3), batch(2, 3), epoch=3, epoch_start=1, high_watermark=watermark)
     bench.run()
-    if level:
-        bench.commit(RegisterBroker(1, 2, bytes(8), {}, level=level))
-        bench.shared.set_image(bench.machine.image)
+    if restarted:
+        bench.commit(RegisterBroker(1, 2, bytes(8), {}, level=HIGHEST_LEVEL))
+        bench.shared.image = bench.machine.image
     bench.apply_state(leader_epoch=5, isr=(1,), **state)
     return bench
 
@@ -54,7 +55,6 @@ def kept(bench):
         ((1, 1), {"watermark": 2}, True),
         ((1, 1), {"elr": (2,)}, True),
         ((1, 3), {"recovery_epoch": 5}, False),
-        ((1, 3), {"level": 9}, False),
     ],
 )
 def test_a_later_log_takes_over_only_if_that_is_safe(last, options, ahead):
@@ -74,7 +74,7 @@ def test_a_successor_does_not_bring_back_deleted_records():
 
 @pytest.mark.parametrize(("recovery_epoch", "expected"), [(-1, []), (5, [1, 2])])
 def test_without_a_restart_only_a_recovery_keeps_the_tail(recovery_epoch, expected):
-    bench = follower(level=0, recovery_epoch=recovery_epoch)
+    bench = follower(restarted=False, recovery_epoch=recovery_epoch)
     bench.push(prev=(0, 1), epoch=5, epoch_start=1)
     bench.run()
     assert (bench.log.log_end_offset, kept(bench)) == (1, expected)
@@ -92,7 +92,7 @@ def test_a_reset_for_removed_tombstones_keeps_a_log_that_diverges(epoch, step):
 
 
 def test_an_earlier_recovery_does_not_make_a_reset_keep_the_log():
-    bench, fields = follower(level=0, recovery_epoch=3), {"epoch": 5, "epoch_start": 9, "horizon": 8}
+    bench, fields = follower(restarted=False, recovery_epoch=3), {"epoch": 5, "epoch_start": 9, "horizon": 8}
     bench.push(batch(2, 4), prev=(1, 3), **fields)
     bench.push(batch(0, 1), **fields)
     assert isinstance(bench.run()[0], Reset)
@@ -122,8 +122,8 @@ def test_a_marker_reveals_a_reused_leader_epoch(local, pushed, differs):
     bench.apply_state(leader=1, leader_epoch=3)
     bench.push(batch(0, 3), local, epoch=3, epoch_start=0)
     bench.run()
-    bench.commit(RegisterBroker(1, 2, bytes(8), {}, level=10))
-    bench.shared.set_image(bench.machine.image)
+    bench.commit(RegisterBroker(1, 2, bytes(8), {}, level=HIGHEST_LEVEL))
+    bench.shared.image = bench.machine.image
     bench.apply_state(leader_epoch=5, isr=(1,))
     bench.push(pushed, prev=(0, 3), epoch=5, epoch_start=2)
     bench.run()

@@ -10,7 +10,7 @@ from flyq.metadata.commands.transaction_commands import (
     AddToTransaction,
     EndTransaction,
     InitProducer,
-    ReportMarker,
+    ReportMarkerAt,
 )
 from flyq.model.errors import NotAvailable, StorageFull
 from flyq.model.topic_config import RESTORE_INCOMPLETE, RestoringConfig
@@ -118,7 +118,7 @@ def test_t4_a_marker_is_written_once_and_reported_when_it_is_replicated(policy, 
     leader.advance(2)
     assert leader.stored() == [(outcome, index)] and leader.reports() == []
     leader.ack(3, 1)
-    assert leader.reports() == [ReportMarker(b"t", *TP, index)]
+    assert leader.reports() == [ReportMarkerAt(b"t", *TP, index, (1, 1))]
 
 
 def test_t4_a_report_is_repeated_until_the_image_shows_it(leader):
@@ -202,7 +202,7 @@ def test_t4_reports_share_a_command_and_other_partitions_are_not_visited(monkeyp
         result = perform(leader.engine.replicas[partition].store.log, leader.manager, step, leader.now.wall_ms)
         leader.engine.step_done(partition, step, result, leader.now)
     [command] = leader.engine.take(leader.now).commands
-    assert command.operations == [ReportMarker(b"w", *state.id, index) for state in led[:2]]
+    assert command.operations == [ReportMarkerAt(b"w", *state.id, index, (1, 1)) for state in led[:2]]
 
 
 def test_t4_a_topic_that_is_being_restored_gets_no_marker():
@@ -312,7 +312,7 @@ def test_t11_a_new_leader_keeps_open_and_decided_transactions(leader):
 
 
 def test_t11_a_transaction_that_the_metadata_lacks_is_aborted(leader):
-    leader.shared.set_image(Bench(1).machine.image)
+    leader.shared.image = Bench(1).machine.image
     leader.apply_state(leader_epoch=2)
     leader.replicate()
     assert leader.stored() == ["data", ("abort", 0)] and leader.reports() == []
@@ -321,7 +321,7 @@ def test_t11_a_transaction_that_the_metadata_lacks_is_aborted(leader):
 
 
 def test_t11_an_image_older_than_the_batch_sweeps_nothing(leader):
-    leader.shared.set_image(Bench(1).machine.image)
+    leader.shared.image = Bench(1).machine.image
     restarted = Replica(leader.shared, leader.log, leader.state, 2, leader.now)
     assert restarted.leader.markers.unwritten == [] and leader.out.swept == []
 

@@ -39,7 +39,7 @@ SLOW_DISK = reports(INBOUND + OWN, flush=0.5)
 
 class Controller:
     def __init__(self, count=3):
-        self.cluster, self.now = MetadataCluster.at_level(13, count), 0.0
+        self.cluster, self.now = MetadataCluster(count), 0.0
         self.cluster.do(c.CreateTopic("orders", 1, 3, replicas=[[1, 2, 3]]))
         self.detector, self.suspensions = SlowBrokerDetector(), Suspensions()
         self.demoter = Demoter(1, self.suspensions)
@@ -126,7 +126,7 @@ def test_a_slow_leaders_only_follower_is_not_blamed():
 def test_a_restarted_broker_is_judged_once_it_has_caught_up():
     controller = Controller()
     controller.run(18, SLOW_DISK)
-    controller.cluster.register(3, level=13)
+    controller.cluster.register(3)
     assert controller.run(60, SLOW_DISK) == {}
     controller.cluster.set_isr([1, 2, 3])
     assert controller.run(20, SLOW_DISK)
@@ -278,10 +278,6 @@ def test_no_host_is_named(places, received):
     assert controller.run(40, received) == {} and not controller.detector.slow
 
 
-def test_nothing_is_proposed_while_a_broker_is_too_old():
-    assert Demoter(1, Suspensions()).command(MetadataCluster.at_level(12).image, {3: SlowBroker("disk")}, 0) is None
-
-
 @pytest.mark.parametrize("period", [0.1, 0.125, 0.25, 0.3, 0.4, 0.5, 1.0])
 def test_a_cpu_quota_of_any_period_is_not_taken_for_a_slow_disk(period):
     rng, lags, now = Random(1), Waits(), 0.0
@@ -296,9 +292,9 @@ def test_a_cpu_quota_of_any_period_is_not_taken_for_a_slow_disk(period):
     assert DelayComparison(3, starved, None).cause() == "cpu"
 
 
-def test_a_report_keeps_its_released_field_name():
-    assert msgspec.json.decode(b'{"auto_demote": true}', type=DelayReport).created_since_0_9
-    assert msgspec.to_builtins(DelayReport(created_since_0_9=True))["auto_demote"] is True
+def test_a_report_has_the_field_that_0_11_reads():
+    assert msgspec.json.decode(b'{"auto_demote": true}', type=DelayReport).auto_demote
+    assert msgspec.to_builtins(DelayReport(auto_demote=True))["auto_demote"] is True
 
 
 def test_a_broker_that_has_gone_silent_is_no_reference():
@@ -311,7 +307,7 @@ def test_a_broker_that_is_not_registered_is_no_reference():
     controller = Controller()
     controller.cluster = MetadataCluster(0)
     for broker in (1, 3):
-        controller.cluster.register(broker, level=13)
+        controller.cluster.register(broker)
     controller.run(60, SLOW_DISK)
     assert not controller.detector.slow
 

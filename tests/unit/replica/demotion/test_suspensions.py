@@ -45,7 +45,7 @@ def test_an_announced_stop_ends_with_the_next_start():
 
 
 def test_a_stop_waits_only_for_a_demoted_or_returned_broker_that_can_rejoin():
-    cluster = MetadataCluster.at_level(13)
+    cluster = MetadataCluster()
     cluster.create()
     first, second, third = cluster.state().replicas
 

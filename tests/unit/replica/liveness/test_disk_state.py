@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.metadata.commands.commands import SetDiskState, SetFeatureLevel
+from flyq.metadata.commands.commands import SetDiskState
 from flyq.replica.liveness.disk_state import (
     HANDOVER_SECONDS,
     QUEUE_MEMORY_SECONDS,
@@ -116,15 +116,9 @@ def test_only_lasting_slow_reads_are_reported():
     assert reported == [*range(24, 31)]
 
 
-def test_the_level_is_raised_only_for_a_report_and_a_report_is_repeated_until_applied():
-    cluster, reporter = MetadataCluster(0), DiskReporter(1)
-    cluster.register(1, level=6)
-    cluster.register(2, level=5)
-    assert reporter.report(cluster.image, 1, 0, full=True, stalled=False) is None
-    cluster.register(2, level=6)
+def test_a_report_is_repeated_until_applied():
+    cluster, reporter = MetadataCluster(2), DiskReporter(1)
     assert reporter.report(cluster.image, 1, 1, full=False, stalled=False) is None
-    assert reporter.report(cluster.image, 1, 2, full=True, stalled=False) == SetFeatureLevel(6)
-    cluster.do(SetFeatureLevel(6))
     report = SetDiskState(1, 1, True, False)
     assert [reporter.report(cluster.image, 1, now, full=True, stalled=False) for now in (3, 3.1, 4)] == [
         report,
@@ -137,7 +131,7 @@ def test_the_level_is_raised_only_for_a_report_and_a_report_is_repeated_until_ap
 
 
 def test_the_controller_role_goes_only_to_a_live_unimpaired_voter():
-    cluster, reporter = MetadataCluster.at_level(6, 5), DiskReporter(1)
+    cluster, reporter = MetadataCluster(5), DiskReporter(1)
     cluster.fence(2)
     cluster.set_disk_state(3, full=True)
     assert reporter.successor(cluster.image, [2, 3], 0) is None

@@ -48,7 +48,7 @@ class Tiered(Bench):
 
     def apply_remote(self, remote):
         logs = PersistentMap([] if remote is None else [(TP, remote)])
-        self.shared.set_image(replay(self.shared.image, 99, RemoteChanged(RemoteImage("store", logs))))
+        self.shared.image = replay(self.shared.image, 99, RemoteChanged(RemoteImage("store", logs)))
 
     def decide(self, remote, *, disk_low=False, confirms=True):
         self.apply_remote(remote)
