@@ -91,11 +91,3 @@ def _validate_pages(state: ShareState, runs: Sequence[Run]) -> None:
             raise InvalidRequest("a share group's parked record is listed twice, or was never delivered")
         if total > MAX_PARKED_RECORDS + MAX_UNFINISHED_RECORDS or page.capacity > 2 * MAX_UNFINISHED_RECORDS:
             raise InvalidRequest("a share group has too many parked records in one partition or page")
-
-
-def rewound_before_pages(offset: int, state: ShareState) -> ShareState:
-    """Return the state for a client that would ignore pages. It repeats all records from the first parked one (Q17)."""
-    if not state.pages:
-        return state
-    first = min(page.first for page in read_pages(state.pages))
-    return encode_runs(runs_below(decode_runs(offset, state), first), first)[1]

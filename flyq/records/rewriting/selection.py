@@ -11,14 +11,12 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, RecordTooLarge, UnsupportedCodec
 from flyq.model.limits import SMALL_BODY_BYTES
 from flyq.records.decoding import budget
-from flyq.records.decoding.bounded import build_batch, open_body, small_body
+from flyq.records.decoding.bounded import build_batch, open_body
 from flyq.records.decoding.slices import offsets_and_timestamps, slice_body
 from flyq.records.formats import compression
 from flyq.records.formats.layout import KafkaLayout, NativeLayout
-from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, iter_headers, parse_header, seal
+from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, iter_headers, seal
 from flyq.records.reader import check_decodable, undecodable_error
-from flyq.records.rewriting.conversion import convert
-from flyq.records.rewriting.rewrite import with_body
 
 _BATCH_OVERHEAD, _RECORD_OVERHEAD = 1_000, 20
 _MAX_PART_RECORDS = 65_536
@@ -72,11 +70,10 @@ class LocatedBatch(NamedTuple):
         return batch
 
 
-def locate_records(data: Buffer, offset: int, *, native: bool = False) -> list[LocatedBatch]:
+def locate_records(data: Buffer, offset: int) -> list[LocatedBatch]:
     """Locate the records of verified batches from `offset` on, up to about `SMALL_BODY_BYTES`.
 
     May wait for the memory budget. The result ends before an undecodable batch; if that is the first, this raises.
-    With `native`, no selection is a compressed batch in Kafka's format, which workers of FlyQ 0.4 cannot read.
     """
     located: list[LocatedBatch] = []
     view, memory = memoryview(data), 0
@@ -85,8 +82,6 @@ def locate_records(data: Buffer, offset: int, *, native: bool = False) -> list[L
             continue
         try:
             batch = _locate(view[position : position + header.size], header, offset)
-            if native and header.codec and header.magic != MAGIC and batch.offsets:
-                batch = _without_kafka_compression(batch)
         except (CorruptBatch, UnsupportedCodec, RecordTooLarge) as error:
             budget.release_frames(error)
             if located:
@@ -116,19 +111,6 @@ def _locate(batch: memoryview, header: BatchHeader, offset: int) -> LocatedBatch
         memory = _BATCH_OVERHEAD + _RECORD_OVERHEAD * count + (len(body) if header.codec else 0)
         layout = _layout(header, bytes(body) if header.codec else body, count)
         return LocatedBatch(header, offsets, header.next_offset, batch, layout, memory)
-
-
-def _without_kafka_compression(located: LocatedBatch) -> LocatedBatch:
-    """Uncompress a small batch, and convert a large record, which stays compressed."""
-    if located.layout is not None or located.whole is None:
-        return located._replace(whole=None)
-    header = parse_header(located.whole)
-    if (body := small_body(located.whole, header)) is not None:
-        whole: Buffer = with_body(header, body, compression.NONE)
-        return located._replace(whole=whole, memory=_BATCH_OVERHEAD + len(whole))
-    whole = convert(located.whole, header, MAGIC)[0].data or located.whole
-    # Counting the uncompressed size ends the read, and so bounds its work.
-    return located._replace(whole=whole, memory=max(SMALL_BODY_BYTES, len(whole)))
 
 
 def _copy_part(large: LocatedBatch, offset: int) -> LocatedBatch:

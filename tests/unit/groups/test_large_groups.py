@@ -123,6 +123,6 @@ def test_work_per_member_is_independent_of_the_group_size(kind):
         assert len(rig.group.members) == rig.size // 2
         with rig.counting("expire"):
             rig.wait(60)
-        assert rig.group is None
+        assert rig.group.is_unused
     growth = {phase: large.lines_per_member[phase] / lines for phase, lines in small.lines_per_member.items()}
     assert max(growth.values()) < 2, growth

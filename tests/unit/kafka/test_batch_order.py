@@ -43,9 +43,9 @@ def test_an_evicted_producer_resumes_once_it_cannot_be_retrying() -> None:
     for producer_id in (7, 8):
         table.appended(producer_id, 0, 0, 0, producer_id, 0)
     with pytest.raises(FencedProducer):
-        check_sequences(table, ResumingBatches(batches), MAX_IDEMPOTENT_DELIVERY_MS - 1, True)
-    assert check_sequences(table, ResumingBatches(batches), MAX_IDEMPOTENT_DELIVERY_MS, True) is None
+        check_sequences(table, ResumingBatches(batches), MAX_IDEMPOTENT_DELIVERY_MS - 1)
+    assert check_sequences(table, ResumingBatches(batches), MAX_IDEMPOTENT_DELIVERY_MS) is None
     table.expire(PRODUCER_EXPIRY_MS)
     with pytest.raises(UnknownProducer):
-        check_sequences(table, batches, PRODUCER_EXPIRY_MS, True)
-    assert check_sequences(table, ResumingBatches(batches), PRODUCER_EXPIRY_MS, True) is None
+        check_sequences(table, batches, PRODUCER_EXPIRY_MS)
+    assert check_sequences(table, ResumingBatches(batches), PRODUCER_EXPIRY_MS) is None

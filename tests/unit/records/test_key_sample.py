@@ -81,21 +81,11 @@ def test_a_few_keys_in_explicit_partitions_prove_nothing(count):
     assert matches and all(matches)
 
 
-@pytest.mark.parametrize(
-    ("name", "level", "chosen", "warning"),
-    [
-        (JAVA, 0, JAVA, None),
-        (SARAMA, 13, SARAMA, None),
-        (SARAMA, 11, SARAMA, "0.7 or newer"),
-        (SARAMA, 10, "", "not every broker is upgraded"),
-    ],
-)
-async def test_the_import_looks_past_offsets_without_records(name, level, chosen, warning):
+@pytest.mark.parametrize("name", [JAVA, SARAMA])
+async def test_the_import_looks_past_offsets_without_records(name):
     """Each partition ends with an aborted transaction."""
 
     class Copies:
-        supported_level, may_have_old_programs = level, level < 13
-
         async def read_batches(self, copy, offset, max_bytes):
             keys = [key for key in KEYS if KEY_HASHES[name](key) % 2 == copy.tp.partition]
             return memoryview(batch(keys) * (offset < len(keys)) + hole_batch(len(keys), copy.end - 1, 0))
@@ -104,8 +94,7 @@ async def test_the_import_looks_past_offsets_without_records(name, level, chosen
     for copy in topic.partitions:
         copy.end = 10_000
     await PartitionerMatcher(Copies(), report := Report()).choose(topic)
-    assert topic.state.partitioner == chosen
-    assert [warning in text for text in report.warnings] == ([True] if warning else [])
+    assert topic.state.partitioner == name and not report.warnings
 
 
 def test_too_few_keys_to_decide():
