@@ -28,11 +28,6 @@ def test_no_rule_is_violated(seed: int) -> None:
     assert run_seed(seed).steps >= STEPS  # a violation raises
 
 
-@pytest.mark.slow
-def test_no_dead_letter_is_written_for_an_offset_that_was_reused_and_removed() -> None:
-    assert run_seed(921150224).steps >= STEPS
-
-
 def test_a_released_job_that_a_late_accept_has_finished_is_not_a_due_retry() -> None:
     world = run_seed(20270111, 160, planned=False, faults=("stall_leader", "pause_client"), parks=False)
     assert world.counts["retry ended by a late accept"]

@@ -283,3 +283,13 @@ def test_a_checkpoint_replaces_only_an_entry_of_a_share_group(world, change, err
     before = world.machine.image
     assert world.apply(replace(command, checkpoints=[checkpoint])) == [error.code]
     assert world.machine.image is before
+
+
+def test_no_dead_letter_is_due_for_an_offset_that_has_left_the_log(world, monkeypatch):
+    """After an unclean recovery, another record may have had that offset (Q9)."""
+    world.acknowledge(world.fetch(1), REJECT)
+    world.store()
+    share = world.leader.shares[KEY]
+    assert world.leader.dead_records(share, 1).first == 0
+    monkeypatch.setattr(Log, "start", 1)
+    assert world.leader.dead_records(share, 1) is None
