@@ -255,7 +255,7 @@ async def kafka_assignment(ports):
 @case
 async def native_broker(ports):
     await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(9, "add"), e.InvalidRequest)
-    await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(ports.broker_id, "resume"), e.UnknownBroker)
+    await ports.native(apis.ALTER_BROKER, cluster.AlterBrokerRequest(9, "resume"), e.UnknownBroker)
 
 
 @case

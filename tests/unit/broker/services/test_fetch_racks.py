@@ -108,7 +108,6 @@ async def cluster(tmp_path):
     for n in (1, 2, 3):
         endpoints = {"client": c.BrokerEndpoint("127.0.0.1", n)}
         cluster.apply(c.RegisterBroker(n, 2, b"n" * 16, endpoints, rack=f"r{n}", level=13))
-    cluster.apply(c.SetFeatureLevel(13))
     cluster.apply(c.CreateTopic("t", 3, 3, {"min.insync.replicas": "2"}))
     async with cluster.running():
         yield cluster
