@@ -10,6 +10,7 @@ from typing import Any
 from zlib import crc32
 
 from flyq.metadata.commands.commands import Command
+from flyq.metadata.commands.group_commands import ExpireOffsets
 from flyq.metadata.commands.reply import Reply
 from flyq.replica.core.lease import BrokerHeartbeat
 from flyq.replica.liveness.sessions import TICK_SECONDS, Sessions
@@ -201,7 +202,11 @@ class World:
             delay = rng.expovariate(1 / rng.choice((0.3, 3.0)))
         callback = on_applied if rng.random() >= self.proposal_loss else None
         self.after(delay, self.commit, command, broker, process_id, callback)
-        if rng.random() < self.proposal_duplicate_rate:
+        if self.proposal_duplicate_rate and isinstance(command, ExpireOffsets) and command.entries:
+            # Expiries are too rare for a duplicate to reach by chance a group that has become active again (O4).
+            delay += rng.uniform(0.0, 15.0)
+            self.after(delay, self.commit, command)
+        elif rng.random() < self.proposal_duplicate_rate:
             delay += rng.expovariate(1 / rng.choice((0.1, 2.0, 15.0)))
             self.after(delay, self.commit, command)
         if not self.healing:
