@@ -48,7 +48,7 @@ def test_only_a_drained_observer_is_removed_and_it_cannot_return() -> None:
     cluster.do(CreateOffsetsTopic(10))
     topic = cluster.create(partitions=5)
     with pytest.raises(UnknownBroker):
-        cluster.do(c.DrainBroker(1, True))
+        cluster.do(c.DrainBroker(9, True))
     with pytest.raises(InvalidRequest, match="not draining"):
         cluster.do(c.RemoveBroker(4))
     cluster.do(c.DrainBroker(4, True))
