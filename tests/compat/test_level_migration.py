@@ -14,6 +14,7 @@ from tests.support.backup.backups import produce
 
 pytestmark = pytest.mark.slow
 
+FENCING = "fencing this broker until the feature level is raised"
 TOO_OLD = [name for name in RELEASES if name != PREVIOUS]
 EACH_THAT_IS_TOO_OLD = on_releases(
     TOO_OLD[0], *(pytest.param(name, marks=pytest.mark.heavy) for name in TOO_OLD[1:-1]), TOO_OLD[-1]
@@ -38,6 +39,10 @@ async def failure(version, *arguments):
     return result.stderr
 
 
+async def is_fenced(client, node):
+    return any(it.fenced for it in (await client.admin.describe_cluster()).brokers if it.broker_id == node.node_id)
+
+
 async def has_no_groups(client):
     return not await client.admin.list_groups()
 
@@ -56,9 +61,11 @@ async def test_a_broker_that_skipped_a_release_waits_and_can_go_through_it(relea
         await launch(CURRENT, one)
         await until_it_waits_for(cluster, one, "brokers 2, 3")
         client = await cluster.client()
-        await client.admin.create_topics({"meanwhile": {"num_partitions": 1, "replication_factor": 3}})
+        await cluster.until(lambda: is_fenced(client, one), "it has fenced itself")
+        await client.admin.create_topics({"meanwhile": {"num_partitions": 3, "replication_factor": 3}})
         async with client.producer() as producer:
-            await producer.send_and_wait("meanwhile", b"the others still serve")
+            for partition in range(3):
+                await producer.send_and_wait("meanwhile", b"the others still serve", partition=partition)
         assert await feature_level(cluster) == level
 
         assert await one.stop() == 0
@@ -81,6 +88,7 @@ async def test_a_lost_broker_starts_empty_after_a_full_stop(release, tmp_path):
         await launch(CURRENT, one, two)
         for node in (one, two):
             await until_it_waits_for(cluster, node, "broker 3")
+        await cluster.until(lambda: all(FENCING in node.log.read_text() for node in (one, two)), "they are fenced")
         await start(CURRENT, lost)
         await asyncio.gather(one.ready(), two.ready())
         assert await feature_level(cluster) == BASE_LEVEL
@@ -105,7 +113,7 @@ async def test_a_journal_replays_as_at_its_own_level(release, tmp_path):
         assert b"__refused" in journal and b"left" in journal
 
         await start(CURRENT, node)
-        assert [topic.name for topic in await client.admin.list_topics()] == ["orders"]
+        assert {topic.name for topic in await client.admin.list_topics()} == {"orders", "__consumer_offsets"}
         assert await has_no_groups(client)
 
 

@@ -13,6 +13,7 @@ import pytest
 from flyq.cli.produce.record_lines import parse_json
 from flyq.model.errors import NotLeader
 from flyq.model.feature_levels import BASE_LEVEL
+from flyq.model.releases import UPGRADE_PROCEDURE
 from tests.compat.checks import assert_healthy, dump, feature_level, slow_down, wait_for_progress
 from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import (
@@ -133,6 +134,7 @@ async def test_rolling_upgrade_under_load(
         await previous.run("application", "resume", tmp_path)
         await assert_healthy(cluster)
         assert await doctor_on_versions(cluster) == ("ok", f"{CURRENT.name} on all brokers")
+        assert not any(UPGRADE_PROCEDURE in node.log.read_text() for node in (one, two, three))
 
 
 async def change_metadata(cluster: ProcessCluster, controller: int) -> None:

@@ -45,6 +45,7 @@ from flyq.replica.core.lease import Lease
 from flyq.replica.demotion.delay_report import Suspension
 from flyq.replica.driver import FrameSender, ReplicationDriver
 from flyq.replica.liveness.connectivity import Connectivity
+from flyq.replica.liveness.sessions import SESSION_SECONDS
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format
@@ -61,6 +62,9 @@ PROPOSAL_SECONDS = 5.0
 
 FIRST_HEARTBEAT_SECONDS = 2.0
 """How long startup waits for the first heartbeat response."""
+UNFENCED_WAIT_SECONDS = 3 * SESSION_SECONDS
+"""How long a broker waits for the feature level before it fences itself. Brokers that are down must be fenced first,
+or one of them could be left as the only member of an ISR."""
 
 _AUTHENTICATION_FAILURES = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
 
@@ -261,7 +265,7 @@ class ClusterControlPlane(ControlPlane):
         await registrar.join({**endpoints, **self._parts.endpoints}, rack, report)
         self._joined = True
         self._watch.registered(context.logs.incarnation_tracker)
-        await registrar.raise_level()
+        await self._raise_level(registrar)
         self._disk_monitor.start(context.disk_full, context.logs.incarnation_tracker.incarnation)
         self._slow_brokers.start()
         await asyncio.to_thread(self._voter_check.store)
@@ -269,6 +273,17 @@ class ClusterControlPlane(ControlPlane):
         # A heartbeat response grants the lease. Wait for one, so that the broker has the lease before requests arrive.
         await self._membership.wait_for_lease(FIRST_HEARTBEAT_SECONDS)
         return self._lease
+
+    async def _raise_level(self, registrar: BrokerRegistrar) -> None:
+        """A broker that has to wait fences itself, so that the others give it no partitions or groups meanwhile."""
+        try:
+            async with asyncio.timeout(UNFENCED_WAIT_SECONDS):
+                await registrar.raise_level()
+        except TimeoutError:
+            _log.info("fencing this broker until the feature level is raised")
+            await self.leave(PROPOSAL_SECONDS)
+            await registrar.raise_level()
+            self._activate_incarnation(self._context.logs.incarnation_tracker)
 
     def _activate_incarnation(self, incarnation_tracker: IncarnationTracker) -> None:
         """Pass the current incarnation to Raft, and send heartbeats for it under a new lease (B1, RF19)."""
@@ -437,7 +452,7 @@ class ClusterControlPlane(ControlPlane):
             await self._propose(encode_command(fence), timeout)
         except FlyqError as error:
             _log.warning(
-                "controlled shutdown failed; the controller will fence this broker when its session expires: %s",
+                "this broker could not fence itself; the controller will do so when its session expires: %s",
                 error.message,
             )
 

@@ -105,7 +105,7 @@ class Membership:
                 await self._lease_granted.wait()
 
     def stop_heartbeats(self) -> None:
-        """Stop sending heartbeats, because this broker is shutting down."""
+        """Stop sending heartbeats, because this broker must not lead or coordinate."""
         self._lease = None
 
     async def stop(self) -> None:

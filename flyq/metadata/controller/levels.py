@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
 from flyq.metadata.controller.controller import handle
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.replay import replay_all
 from flyq.model.feature_levels import BASE_LEVEL, HIGHEST_LEVEL
-
-
-class DryRun(NamedTuple):
-    """The result that a command would return."""
-
-    result: dict[str, Any]
 
 
 def next_level(image: MetadataImage) -> int | None:
@@ -40,8 +34,8 @@ def at_level(image: MetadataImage, level: int) -> MetadataImage:
     return replay_all(image, image.index + 1, records)
 
 
-def try_command(image: MetadataImage, command: Command) -> DryRun:
+def try_command(image: MetadataImage, command: Command) -> dict[str, Any]:
     """Return the result that a command would have. Raises the `FlyqError` that would refuse it."""
     encode_command(command)
     _, reply = handle(image, image.index + 1, command)
-    return DryRun(reply.unwrap())
+    return reply.unwrap()
