@@ -12,8 +12,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import InvalidName, UnknownUser, UserExists
 from flyq.model.messages import security as s
-from flyq.model.messages.kafka_admin import KafkaUserChange
-from flyq.model.security import Acl, Operation, ResourceKind, ScramHash, SecurityView, User
+from flyq.model.security import Acl, Operation, ResourceKind, SecurityView, User
 from flyq.protocol import apis
 from tests.support.metadata.cluster import MetadataCluster
 
