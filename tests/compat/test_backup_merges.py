@@ -17,8 +17,8 @@ pytestmark = pytest.mark.slow
 async def test_backups_stay_whole_when_versions_alternate(release: Version, previous: Version, tmp_path: Path) -> None:
     directory, expected = BackupDirectory(str(tmp_path / "backups")), {}
 
-    async def run(version: Version, client, command: str, *options: str) -> None:
-        await version.run("flyq", "admin", "backup", command, directory.path, *options, "-b", client.address)
+    async def run(version: Version, address: str, command: str, *options: str) -> None:
+        await version.run("flyq", "admin", "backup", command, directory.path, *options, "-b", address)
 
     async def back_up(create) -> int:
         """Add a record, await `create`, and return the number of files in the new backup."""
@@ -42,13 +42,13 @@ async def test_backups_stay_whole_when_versions_alternate(release: Version, prev
         broker(tmp_path / "target") as target,
     ):
         await source.admin.create_topics(["orders"])
-        assert [await back_up(run(release, source, "create")) for _ in range(2)] == [1, 2]
+        assert [await back_up(run(release, cluster.bootstrap, "create")) for _ in range(2)] == [1, 2]
         await replace(cluster, CURRENT, cluster.nodes[1])
         if release.name not in OAUTH_RELEASES:  # its runs do not count towards a merge
             await back_up(source.admin.create_backup(directory.path))
         assert await back_up(source.admin.create_backup(directory.path, keep=3, take_over=True)) == 1
-        await run(previous, target, "restore", "--yes")
+        await run(previous, target.address, "restore", "--yes")
         assert await contents(target) == await contents(source)
         await assert_the_last_three_restore()
-        assert await back_up(run(previous, source, "create", "--keep", "3")) == 2
+        assert await back_up(run(previous, cluster.bootstrap, "create", "--keep", "3")) == 2
         await assert_the_last_three_restore()

@@ -16,8 +16,8 @@ pytestmark = pytest.mark.slow
 async def test_a_rehearsal_across_versions(release: Version, tmp_path: Path) -> None:
     path = tmp_path / "backups"
 
-    async def back_up_with_release(client) -> None:
-        await release.run("flyq", "admin", "backup", "create", path, "-b", client.address)
+    async def back_up_with_release(cluster) -> None:
+        await release.run("flyq", "admin", "backup", "create", path, "-b", cluster.bootstrap)
 
     async with (
         deploy(release, tmp_path / "live", "standalone") as live_broker,
@@ -27,10 +27,10 @@ async def test_a_rehearsal_across_versions(release: Version, tmp_path: Path) -> 
     ):
         await live.admin.create_topics(["orders"])
         await produce(live, "ab")
-        await back_up_with_release(live)
-        await release.run("flyq", "admin", "backup", "restore", path, "--yes", "-b", rehearsal.address)
+        await back_up_with_release(live_broker)
+        await release.run("flyq", "admin", "backup", "restore", path, "--yes", "-b", rehearsal_broker.bootstrap)
         await produce(rehearsal, "x")
-        await back_up_with_release(rehearsal)
+        await back_up_with_release(rehearsal_broker)
         for cluster in (live_broker, rehearsal_broker):
             await replace(cluster, CURRENT, cluster.nodes[1])
         await rehearsal.admin.create_backup(path, keep=1)
