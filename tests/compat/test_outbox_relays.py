@@ -68,14 +68,16 @@ async def test_a_relay_continues_from_a_released_checkpoint(release, tmp_path):
             return [int(record.value) for record in (await contents(client))[2]]
 
         async def has_published():
-            return len(await published()) == 10
+            return len(await published()) == 11
 
-        execute(engine, REFUSE_DELETES)  # only the checkpoint shows that the rows are published
         async with release.spawn(*command, "-b", cluster.bootstrap):
+            await until(lambda: not waiting(engine))
+            execute(engine, REFUSE_DELETES)  # only the checkpoint shows that the next row is published
+            save(engine, "10")
             await until(has_published)
         execute(engine, "DROP TRIGGER keep")
         await replace(cluster, CURRENT, cluster.nodes[1])
-        save(engine, "10")
+        save(engine, "11")
         async with CURRENT.spawn(*command, "-b", cluster.bootstrap):
             await until(lambda: not waiting(engine))
-        assert await published() == list(range(11))
+        assert await published() == list(range(12))
