@@ -255,7 +255,9 @@ def test_the_current_image_reads_the_settings_of_the_released_chart(previous: Ve
 def test_an_upgrade_that_reuses_the_released_defaults_gets_the_new_ones(previous: Version, tmp_path: Path) -> None:
     reusing = shutil.copytree(chart(CURRENT), tmp_path / "flyq")
     shutil.copy(f"{chart(previous)}/values.yaml", reusing)
-    assert render(CHANGED, chart=str(reusing)) == render(CHANGED)
+    assert "raiseFeatureLevel" in template(CHANGED, chart=str(reusing)).stderr
+    with_upgrade_step = CHANGED | {"apply": CHANGED["apply"] | {"raiseFeatureLevel": None}}
+    assert render(with_upgrade_step, chart=str(reusing)) == render(CHANGED)
 
 
 @on_releases(*TRANSACTION_RELEASES)
@@ -263,7 +265,8 @@ def test_an_upgrade_that_reuses_the_released_defaults_gets_the_new_ones(previous
 @pytest.mark.parametrize(("installed", "wanted"), [(1, 3), (5, 3)])
 def test_the_voters_change_after_an_upgrade(release: Version, tmp_path: Path, installed: int, wanted: int) -> None:
     upgrading = str(shutil.copytree(chart(CURRENT), tmp_path / "flyq"))
-    shutil.copy(f"{chart(release)}/values.yaml", upgrading)
+    released_values = Path(chart(release), "values.yaml").read_text()
+    Path(upgrading, "values.yaml").write_text(released_values.replace("  raiseFeatureLevel: false\n", ""))
     helpers, lookup = (
         Path(upgrading, "templates/_helpers.tpl"),
         'lookup "apps/v1" "StatefulSet" .Release.Namespace $name',
