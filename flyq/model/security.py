@@ -313,6 +313,19 @@ def check_principal(principal: str, *, allow_wildcard: bool = False) -> str:
     return principal
 
 
+def check_denied_name(kind: ResourceKind, name: str) -> None:
+    """Raise `InvalidName` if the name or prefix of a new deny ACL, as the user wrote it, has a `*` that is no wildcard.
+
+    Such an ACL would deny nothing. Stored ACLs and those from Kafka clients are not checked.
+    """
+    if "*" in name:
+        literal = r", or write \x2a for the character itself" if _PATTERNS.get(kind) is _ESCAPED else ""
+        raise InvalidName(
+            f"a deny ACL for the {kind} {name[:80]!r} would deny nothing, because * is a wildcard only at the end of a "
+            f"name; deny each name or a prefix{literal}"
+        )
+
+
 def check_pattern(kind: ResourceKind, pattern: str, prefix: bool) -> None:
     """Raise `InvalidName` unless `pattern` is `*`, or a valid name or prefix for this kind of resource."""
     name_regex = _PATTERNS.get(kind)
@@ -354,9 +367,8 @@ class Session(msgspec.Struct, frozen=True):
         scopes: The token's scopes.
         ends_ms: The wall clock time of expiry, or 0 if the session lasts as long as the credential.
         is_name_from_token: An OAuth token supplied the user's name, so the session ends if that user becomes a
-            superuser.
+            superuser, or an administrator of users or ACLs.
         subject: An OAuth token's claim `sub`, which distinguishes the people who share a user.
-        refuses_administrator: The session also ends if the user becomes an administrator of users or ACLs.
     """
 
     principal: str
@@ -367,4 +379,3 @@ class Session(msgspec.Struct, frozen=True):
     ends_ms: int = 0
     is_name_from_token: bool = False
     subject: str = ""
-    refuses_administrator: bool = False

@@ -19,7 +19,7 @@ from flyq.client.cluster.connector import ClientConnector
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UnknownToken, UsageError, error_from_code
 from flyq.model.messages import security as s
-from flyq.model.security import MAX_PASSWORD_OVERLAP_MS, SCRAM_ITERATIONS, Acl, Operation, ScramHash
+from flyq.model.security import MAX_PASSWORD_OVERLAP_MS, SCRAM_ITERATIONS, Acl, Operation, ScramHash, check_denied_name
 from flyq.protocol import apis
 from flyq.security.authn.revocation import UNRECORDED_DELETION
 from flyq.security.authn.scram import SALT_BYTES, SASLPREP_WARNING, make_credential, saslprep
@@ -177,6 +177,10 @@ class SecurityAdmin:
             after = page.acls[-1]
 
     async def alter_acls(self, add: Iterable[Acl], remove: Iterable[Acl], *, validate_only: bool) -> tuple[int, int]:
+        add = list(add)
+        for acl in add:
+            if not acl.allow:
+                check_denied_name(acl.resource_kind, acl.pattern.removesuffix("*"))
         request = s.AlterAclsRequest(
             list(map(_acl_info, add)), list(map(_acl_info, remove)), None, TIMEOUT_MS, validate_only
         )

@@ -187,8 +187,14 @@ def test_a_deny_rule_that_may_deny_nothing_is_stored_with_a_warning(flyq: Flyq, 
 
     [unknown] = create("User:mistyped", "doubtful", "--deny").splitlines()
     assert unknown.startswith("flyq: warning: there is no user mistyped")
-    [literal] = create(f"User:{user}", "*-doubtful", "--deny").splitlines()
-    assert literal.startswith("flyq: warning: the deny rule for group *-doubtful matches only")
     for principal in (f"User:{user}", "User:*", "anonymous"):
         assert create(principal, "doubtful-*", "--deny") == ""
     assert create("User:created-later", "doubtful") == ""
+
+
+def test_a_deny_rule_with_a_misplaced_star_is_refused(flyq: Flyq, user: str) -> None:
+    rule = f"User:{user}", "-o", "read", "--deny", "--group"
+    refused = flyq("admin", "acls", "create", *rule, "*-payroll")
+    assert refused.code != 0 and "would deny nothing" in refused.err
+    assert flyq("admin", "acls", "create", *rule, r"\x2a-payroll").out.startswith(b"1 ACL added")
+    assert flyq("admin", "acls", "delete", *rule, "*-payroll", "-y").out.startswith(b"1 ACL deleted")

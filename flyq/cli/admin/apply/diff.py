@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import astuple
 
-from flyq.cli.admin.acls import literal_star_warnings
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
 from flyq.cli.admin.apply.managed import Entry
 from flyq.cli.common.typed_names import as_typed
@@ -282,7 +281,6 @@ class _Planner:
         plan.changes += [Change(DELETE, "acl", str(acl)) for acl in plan.removed_acls]
         for entry, principal in {entry: acl.principal for acl, entry in desired.acls.items()}.items():
             self._check_user(principal, entry)
-        plan.warnings += literal_star_warnings(plan.added_acls)
         if self._cluster.acls_enforced:
             self._check_lockout((current - set(plan.removed_acls)) | desired.acls.keys())
             denials = (acl for acl in plan.added_acls if not acl.allow and acl.principal == EVERY_USER)

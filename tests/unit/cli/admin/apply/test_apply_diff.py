@@ -94,7 +94,6 @@ def test_a_changed_topic_holds_the_new_defaults_until_the_cluster_has_them() -> 
         ("[topics.events]\nreplication_factor = 1", "", "topic events will have fewer replicas"),
         (acl("User:anne", "read", 'topics = "a"'), "", "acls entry 1 (User:anne): there is no user anne"),
         (acl("User:anne", "read", 'topics = "a"\ndeny = true'), "", "acls entry 1 (User:anne): there is no user anne"),
-        (acl("User:ann", "read", 'groups = "*-test"\ndeny = true'), "", "the deny rule for group *-test matches only"),
         (acl("User:ann", "read", 'groups = "test-*"\ndeny = true'), "", None),
         ('[topics.orders.configs]\n"retention.ms" = "2min"', "", None),
         ("[topics.orders]", "", None),
@@ -178,3 +177,14 @@ def test_totals_include_what_the_cluster_has(room: int, document) -> None:
 def test_compaction_and_a_long_retention_are_kept_together(retention: str) -> None:
     topic = ExportedTopic("t", 1, 0, 1, 1, {"cleanup.policy": "compact", "retention.ms": retention})
     assert managed_plan("[topics.t]", ClusterMetadata("c", topics=[topic]), set()).changes == []
+
+
+@pytest.mark.parametrize("resource", ['groups = "*-test"', 'groups = "a*b*"', 'topics = "*-test"'])
+def test_a_deny_rule_with_a_misplaced_star_is_a_mistake(resource: str) -> None:
+    with pytest.raises(UsageError, match="would deny nothing"):
+        plan(acl("User:ann", "read", f"{resource}\ndeny = true"))
+
+
+def test_an_exported_deny_rule_with_a_literal_star_is_accepted() -> None:
+    [added] = plan(acl("User:ann", "read", "groups = '\\x2a-test'\ndeny = true")).added_acls
+    assert added.pattern == r"\x2a-test"
