@@ -15,7 +15,7 @@ from flyq.gateway.query import flag
 from flyq.gateway.request_body import Body, BodyReader, defer_continue
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.key_hashes import KeyHashWarnings
-from flyq.gateway.rest.produce_input import InputRecord, PartitionWrite, expiry_warning, parse_records, plan_writes
+from flyq.gateway.rest.produce_input import InputRecord, PartitionWrite, check_expiry, parse_records, plan_writes
 from flyq.gateway.rest.produce_outcomes import ProduceOutcomes
 from flyq.gateway.upgrade import peer_of
 from flyq.host.clock import Clock, stopwatch
@@ -126,7 +126,7 @@ class RestProduce:
         records = parse_records(body.data, now_ms)
         body.data = bytearray()
         backdated = any(record.timestamp < now_ms for record in records)
-        warning = expiry_warning(records, now_ms, self._expiry_ms(topic.name)) if backdated else None
+        warning = check_expiry(records, now_ms, self._expiry_ms(topic.name)) if backdated else None
         is_plugin = topic.partitioner and not PARTITIONERS.is_built_in(topic.partitioner)
         status = self._partitioners.setdefault(topic.name, PluginStatus()) if is_plugin else None
         hashes_keys = any(record.key is not None and record.partition is None for record in records)

@@ -38,7 +38,7 @@ async def post(rig: Any, body: Any, topic: str = "t", headers: Any = None, **opt
 
 async def test_records_are_stored_exactly_and_can_be_copied(rig: Any) -> None:
     await rig.create("t")
-    await rig.create("copy")
+    await rig.create("copy", retention_ms="-1")
     exact = b'{"n": 1.10,  "big": 123456789012345678901234567890, "e": 1e999}'
     assert await post(rig, b' {"value": %s , "key": 7, "headers": {"a": "b"}, "timestamp": 0}' % exact) == (
         200,
@@ -66,12 +66,32 @@ async def test_records_that_are_expired_on_arrival_cause_a_warning(rig: Any) -> 
     await rig.create("forever", retention_ms="-1")
     await rig.create("compacted", cleanup_policy="compact")
     now = int(time.time())
-    recent, in_seconds = ({"key": "k", "value": "v", "timestamp": at} for at in ((now - 60) * 1000, now))
-    status, body = await post(rig, [recent, in_seconds])
+    recent, old = ({"key": "k", "value": "v", "timestamp": at} for at in ((now - 60) * 1000, 5000))
+    status, body = await post(rig, [recent, old])
     assert status == 200 and body["warning"].startswith("1 of 2 records")
-    assert f"record 1 has the timestamp {now}: timestamps are milliseconds" in body["warning"]
-    for topic, record in (("t", recent), ("forever", in_seconds), ("compacted", in_seconds)):
+    assert "record 1 has the timestamp 5000: raise retention.ms" in body["warning"]
+    for topic, record in (("t", recent), ("forever", old), ("compacted", old)):
         assert (await post(rig, record, topic))[1].keys() == {"topic", "records"}
+
+
+@pytest.mark.parametrize(
+    ("record", "cause"),
+    [
+        ({"value": "v", "timestamp": 1_714_564_800}, "is in seconds"),
+        ({"value": "v", "timestamp": 1_714_564_800_000, "offset": 7}, "raise retention.ms"),
+        ({"key": "k"}, "missing required field `value`"),
+    ],
+)
+async def test_a_record_that_would_lose_data_fails_its_request(rig: Any, record: dict[str, Any], cause: str) -> None:
+    await rig.create("t")
+    status, body = await post(rig, [{"value": "valid"}, record])
+    assert status == 400 and cause in body["error"]["message"] and body["error"]["details"]["record"] == 1
+    assert (await rig.fetch("t"))[1] == []
+
+
+async def test_a_copy_keeps_a_timestamp_in_seconds(rig: Any) -> None:
+    await rig.create("t", retention_ms="-1")
+    assert (await post(rig, {"value": "v", "timestamp": 1_714_564_800, "offset": 7}))[0] == 200
 
 
 async def test_the_warning_uses_the_retention_in_the_broker_configuration(rig: Any) -> None:
