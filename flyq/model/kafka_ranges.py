@@ -1,7 +1,7 @@
 """Adjusts values of topic settings that Kafka 4.4 accepts and FlyQ cannot store. No I/O.
 
-An adjustment never makes a topic delete records sooner, acknowledge them with fewer replicas, or admit records that the
-requested value refuses. A value that has no such adjustment stays as it is, so that validation refuses it.
+An adjustment never makes a topic delete records sooner, acknowledge them with fewer replicas, or admit or upload
+records that the requested value refuses. A value without such an adjustment stays as it is, and validation refuses it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from flyq.model.broker_config import FOLLOWER_REPLICAS, LEADER_REPLICAS
 from flyq.model.config_key import ConfigKey, Kind, NumberParser
 from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX
 from flyq.model.limits import MAX_CONFIG_VALUE, MAX_DECOMPRESSED_BYTES
-from flyq.model.tiered_config import TIERED_DEFAULTS
+from flyq.model.tiered_config import DELETE_ON_DISABLE, TIERED_DEFAULTS
 from flyq.model.topic_config import FOREVER, TOPIC_CONFIG_KEYS
 
 _INTS = range(-(2**31), 2**31)
@@ -28,7 +28,6 @@ _TIERED_STORAGE_MINIMUMS = {
     "remote.copy.lag.bytes": -1,
     "remote.copy.lag.ms": -1,
 }
-_TIERED_STORAGE_FLAGS = ("remote.log.copy.disable", "remote.log.delete.on.disable")
 
 
 class Adjusted(NamedTuple):
@@ -44,7 +43,7 @@ def adjust_setting(key: str, text: str, *, for_topic: bool = True) -> Adjusted:
     if key in (LEADER_REPLICAS, FOLLOWER_REPLICAS):
         if len(text) > MAX_CONFIG_VALUE and re.fullmatch(r"[0-9:, ]+", text):
             return Adjusted("*", f"has over {MAX_CONFIG_VALUE} characters, and is stored as *")
-    elif key in _TIERED_STORAGE_FLAGS and value.lower() == "true":
+    elif key == DELETE_ON_DISABLE and value.lower() == "true":
         return Adjusted(ACCEPTED_KAFKA_KEYS[key].default, _why_ignored(key))
     elif _NUMBER.fullmatch(value):
         if key in TOPIC_CONFIG_KEYS:

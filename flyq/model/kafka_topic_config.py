@@ -35,6 +35,7 @@ _NUMBER = ("must be a number", r"-?[0-9]{1,19}")
 _BOOLEAN = ("must be true or false", "true|false")
 _REPLICAS = KafkaOnlyKey(Kind.LIST, "", "must be * or a list of PARTITION:BROKER", r"\*|[0-9:, ]+")
 _NO_TIERED_STORAGE = "there is no tiered storage unless brokers have storage.remote_url; it is then set per topic"
+_NO_PAUSE = "FlyQ cannot pause uploads; remove the setting, or turn off the topic's tiered storage"
 _NOT_IN_FLYQ = "FlyQ's tiered storage has no such setting"
 
 KAFKA_ONLY_KEYS = {
@@ -62,7 +63,7 @@ UNSTORED_KEYS = {
     "max.decompressed.message.bytes": KafkaOnlyKey(Kind.INT_SIZE, "2147483639", "use validators=record-size:SIZE"),
     "remote.copy.lag.bytes": KafkaOnlyKey(Kind.LONG_SIZE, "-1", _NOT_IN_FLYQ),
     "remote.copy.lag.ms": KafkaOnlyKey(Kind.DURATION, "0", _NOT_IN_FLYQ),
-    "remote.log.copy.disable": KafkaOnlyKey(Kind.BOOLEAN, "false", _NOT_IN_FLYQ),
+    "remote.log.copy.disable": KafkaOnlyKey(Kind.BOOLEAN, "false", _NO_PAUSE),
     "remote.log.delete.on.disable": KafkaOnlyKey(Kind.BOOLEAN, "false", _NO_TIERED_STORAGE),
 }
 """Keys that accept only their default and are removed before a proposal, so that adding one needs no feature level."""

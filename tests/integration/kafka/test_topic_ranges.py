@@ -74,7 +74,7 @@ RANGES = {
     "preallocate": FLAG,
     "remote.copy.lag.bytes": Range((-1,), {0: -1, LONG: -1}, refused=(-2,)),
     "remote.copy.lag.ms": Range((0,), {-1: 0, LONG: 0}, refused=(-2,)),
-    "remote.log.copy.disable": Range(("false",), {"True": "false"}, refused=("1",)),
+    "remote.log.copy.disable": Range(("false",), refused=("1", "True")),
     "remote.log.delete.on.disable": Range(("false",), {"true": "false"}),
     "remote.storage.enable": Range(("false",), refused=("true",)),
     "retention.bytes": Range((-1, 0, 10**18), {10**18 + 1: -1}, {LONG: -1, -2: -1, -LONG - 1: -1}, (-LONG - 2,)),
