@@ -384,7 +384,6 @@ def _provider(name: str, section: OAuthSection) -> Provider:
         token_file=section.token_file,
         audience_claim=section.audience_claim,
         allow_unverified_email=section.allow_unverified_email,
-        refuse_administrators=section.refuse_administrators,
     )
 
 

@@ -38,7 +38,6 @@ class OAuthSection(msgspec.Struct, frozen=True):
     refresh_ms: int = 300_000
     audience_claim: tuple[str, ...] = ("aud",)
     allow_unverified_email: bool = False
-    refuse_administrators: bool = False
 
 
 def _trimmed(value: object) -> str:
@@ -77,9 +76,6 @@ OAUTH_KEYS: dict[str, Key] = {
     ),
     "principals": Key(
         _claim_rules, "rules that map a claim to a user; the first match applies; required", EQUAL_FOR_CLIENTS
-    ),
-    "refuse_administrators": Key(
-        boolean, "a name from a rule's `*` logs in no user who may change users or ACLs", EQUAL_FOR_CLIENTS
     ),
     "allow_unverified_email": Key(
         boolean, "rules also match an address that the provider marks as unverified", EQUAL_FOR_CLIENTS

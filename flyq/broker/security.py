@@ -18,13 +18,11 @@ from flyq.host.concurrency.tasks import reporting_failures, start_loop
 from flyq.host.filesystem import FileSystem
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
-from flyq.model.reports.limits import MAX_LISTED_USERS, abbreviate
 from flyq.model.security import SecurityView
 from flyq.net.registry import ConnectionRegistry
 from flyq.security.audit.files import AuditLog
 from flyq.security.audit.log import CHANGE, DAMAGE, DENIED, LOGIN, Event
 from flyq.security.authn.logins import Logins
-from flyq.security.authn.oauth import exposed_administrators
 from flyq.security.quotas import Quotas
 from flyq.security.validation.isolation import Isolation
 from flyq.telemetry.exposition import Snapshot
@@ -37,8 +35,6 @@ if TYPE_CHECKING:
 _log = logging.getLogger("flyq.broker")
 
 _DAMAGE_POLL_SECONDS = 10.0
-_REVIEW_DELAY_SECONDS = 1.0
-"""Looking for administrators reads all users and ACLs, so a series of changes shares one review."""
 _LOGIN_METHODS = {
     "previous_password": "by previous password",
     "ok": "by password",
@@ -89,9 +85,6 @@ class SecurityServices:
         self._health_facts: Callable[[], HealthFacts] = HealthFacts
         self._audited_damage: set[str] = set()
         self._timer: asyncio.TimerHandle | None = None
-        self._review: asyncio.TimerHandle | None = None
-        self._exposed: dict[str, set[str]] | None = None
-        """The administrators that the last review found, by OAuth section. None while the broker starts or stops."""
         self._resets: asyncio.Task[None] | None = None
         metrics.metrics.source(self._snapshots)
 
@@ -115,10 +108,8 @@ class SecurityServices:
 
     async def stop(self) -> None:
         """Stop, and wait until the audit log is written."""
-        self._exposed = None
-        for timer in (self._timer, self._review):
-            if timer is not None:
-                timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         if self._resets is not None:
             self._resets.cancel()
             await asyncio.wait([self._resets])
@@ -138,19 +129,6 @@ class SecurityServices:
         else:
             access = "they have full access, because ACLs are not enforced; see docs/operations/security.md"
         _log.warning("this broker accepts anonymous clients from other machines: %s", access)
-
-    def warn_of_oauth_administrators(self) -> None:
-        """Log the administrators that tokens can name, and later any new ones. The metadata must be current."""
-        known, self._review = self._exposed or {}, None
-        self._exposed = {it.name: set(exposed_administrators(self._view(), it)) for it in self._settings.oauth}
-        for section, names in self._exposed.items():
-            if new := sorted(names.difference(known.get(section, ()))):
-                _log.warning(
-                    "a provider's account with a matching name logs in as these administrators of users or ACLs: %s; "
-                    "to prevent that, set oauth.%s.refuse_administrators = true",
-                    abbreviate(new, MAX_LISTED_USERS),
-                    section,
-                )
 
     def _snapshots(self) -> Iterator[Snapshot]:
         ages = {} if self.oauth is None else self.oauth.key_ages()
@@ -194,9 +172,6 @@ class SecurityServices:
     ) -> None:
         if after.security is not before.security:
             _apply_quotas(registry, quotas, after)
-            if self._settings.oauth and self._exposed is not None and self._review is None:
-                loop = asyncio.get_running_loop()
-                self._review = loop.call_later(_REVIEW_DELAY_SECONDS, self.warn_of_oauth_administrators)
 
     def _audit_damage(self) -> None:
         """Audit each damaged or offline partition once. This polls, because many components can find damage."""

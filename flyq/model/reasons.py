@@ -49,7 +49,6 @@ ACCELERATOR = "accelerator"  # whether the optional compiled modules are in use
 CERTIFICATE = "certificate"
 OAUTH_KEYS = "oauth-keys"  # a broker has no keys of an identity provider
 OAUTH_DIFFERS = "oauth-differs"  # brokers have different `[oauth]` sections
-OAUTH_ADMINISTRATORS = "oauth-administrators"  # a name in a token can select an administrator of users or ACLs
 PLAIN_TEXT = "plain-text"  # the broker accepts unencrypted connections from remote clients
 CREDENTIAL_EXPIRING = "credential-expiring"  # the credential with which `flyq doctor` logs in
 CLOCK = "clock"

@@ -125,7 +125,7 @@ STANDBY: dict[str, Any] = {
     "config": {"broker": {"follower_reads": True}, "oauth": {"sso": PROVIDER | {"allow_unverified_email": True}}},
     "backup": CHANGED["backup"] | {"standbySchedule": "*/5 * * * *"},
 }
-REMOVED = [".apply.raiseFeatureLevel", ".config.broker.initial_feature_level"]
+REMOVED = [".apply.raiseFeatureLevel", ".config.broker.initial_feature_level", ".config.oauth.*.refuse_administrators"]
 """The changelog has an upgrade step for each."""
 TYPE_OF_KEYWORD = {"items": "array", "maxLength": "string"}
 

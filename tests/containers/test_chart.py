@@ -80,7 +80,7 @@ def test_the_pod_reads_what_the_chart_renders() -> None:
 
 
 def test_the_pod_reads_the_oauth_sections() -> None:
-    expected = PROVIDER | {"refresh_ms": 1_000_000, "audience_claim": ["aud", "azp"], "refuse_administrators": True}
+    expected = PROVIDER | {"refresh_ms": 1_000_000, "audience_claim": ["aud", "azp"], "allow_unverified_email": True}
     objects = render({"config": {"oauth": {"pods": expected | {"service_accounts": True}}}})
     (container,) = pod_of(objects)["spec"]["containers"]
     pod = read_pod(

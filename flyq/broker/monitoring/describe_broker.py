@@ -28,9 +28,8 @@ from flyq.model.messages.broker import (
     SettingInfo,
 )
 from flyq.model.request import Reply, ServiceRequest
-from flyq.model.security import NO_SECURITY, SecurityView
 from flyq.net.registry import ConnectionRegistry
-from flyq.security.authn.oauth import Provider, exposed_administrators
+from flyq.security.authn.oauth import Provider
 from flyq.security.authn.principal_rules import PrincipalRule
 from flyq.telemetry.cells import HistogramCell
 from flyq.telemetry.exposition import within_size
@@ -117,7 +116,7 @@ class BrokerDescriber:
                 accelerator=accelerator.ENABLED,  # whether the compiled extension is in use
                 expired=context.metrics.topics_with_expired_records(),
                 compiled_core=_build.COMPILED_CORE,
-                oauth=[oauth_info(provider, image.security) for provider in settings.oauth],
+                oauth=[oauth_info(provider) for provider in settings.oauth],
                 address_warnings=list(settings.address_warnings),
                 notices=[msgspec.structs.replace(it, text=it.text[:_MAX_TEXT]) for it in notices(facts)],
                 settings=self._compared_settings(request.message, image.configs),
@@ -137,7 +136,7 @@ class BrokerDescriber:
         return _ProcessStats(count, limit, process.resident_bytes(), process.filesystem_of(self._settings.data_dir))
 
 
-def oauth_info(provider: Provider, view: SecurityView = NO_SECURITY) -> OAuthInfo:
+def oauth_info(provider: Provider) -> OAuthInfo:
     """The digests are compared across releases, so their encoding must not change. Paths may differ by broker."""
     settings = {
         "audience": sorted(set(provider.audience)),
@@ -146,10 +145,9 @@ def oauth_info(provider: Provider, view: SecurityView = NO_SECURITY) -> OAuthInf
         "clock_skew_ms": provider.clock_skew_ms,
         "audience_claim": provider.audience_claim,
         "allow_unverified_email": provider.allow_unverified_email,
-        "refuse_administrators": provider.refuse_administrators,
     }
     digests = {name: hashlib.sha256(msgspec.json.encode(value)).hexdigest()[:16] for name, value in settings.items()}
-    return OAuthInfo(provider.issuer, digests, exposed_administrators(view, provider))
+    return OAuthInfo(provider.issuer, digests)
 
 
 def _compared_parts(rule: PrincipalRule) -> tuple[object, ...]:

@@ -67,12 +67,10 @@ class OAuthInfo(Message):
     """An identity provider that the broker trusts.
 
     `digests` has a hash of each setting that decides which tokens log in, so that brokers can be compared.
-    `administrators` are the users who may change users or ACLs, and whose names a rule's `*` can take from a token.
     """
 
     issuer: str
     digests: dict[str, str] = field(default_factory=dict)
-    administrators: list[str] = field(default_factory=list)
 
 
 class ReasonInfo(Message):

@@ -356,11 +356,8 @@ class Logins:
             reason = f"the token is valid, but its user {name} does not exist; create it with `flyq admin users create`"
         elif token.is_name_from_token and self._administrators().is_superuser(name):
             reason = f"{name} is a superuser, so a rule in `principals` must spell out its name after `->`"
-        elif token.refuses_administrator and self._administrators().is_administrator(name):
-            reason = (
-                f"{name} may change users or ACLs, and `refuse_administrators` is set, so a rule in `principals` must "
-                "spell out its name after `->`"
-            )
+        elif token.is_name_from_token and self._administrators().is_administrator(name):
+            reason = f"{name} may change users or ACLs, so a rule in `principals` must spell out its name after `->`"
         else:
             reason = revocation
         if user is not None and not reason:
@@ -374,7 +371,6 @@ class Logins:
                 ends_ms,
                 token.is_name_from_token,
                 token.subject,
-                token.refuses_administrator,
             )
         if self._starting():
             raise NotReady("the broker is starting and cannot verify the token's user yet; retry shortly")
@@ -399,7 +395,7 @@ class Logins:
         """Return why a token may no longer supply the name of this session's user, or an empty string."""
         if self._administrators().is_superuser(session.name):
             return "the user has become a superuser"
-        if session.refuses_administrator and self._administrators().is_administrator(session.name):
+        if self._administrators().is_administrator(session.name):
             return "the user has become an administrator of users or ACLs"
         return ""
 

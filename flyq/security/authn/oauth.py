@@ -13,10 +13,8 @@ from typing import Any, NamedTuple, Protocol
 from urllib.parse import urlsplit
 
 from flyq.model.errors import AuthenticationFailed, ConfigError
-from flyq.model.security import SecurityView
 from flyq.security.authn.claims import claims_of_rule, rule_values, texts, unverified_addresses
 from flyq.security.authn.principal_rules import Match, PrincipalRule, first_match
-from flyq.security.authz.administrators import Administrators
 
 MAX_TOKEN_LENGTH = 16 * 1024
 MAX_SHOWN_LENGTH = 200
@@ -41,7 +39,6 @@ class Provider(NamedTuple):
     token_file: str = ""
     audience_claim: tuple[str, ...] = ("aud",)
     allow_unverified_email: bool = False
-    refuse_administrators: bool = False
 
 
 class VerifiedToken(NamedTuple):
@@ -49,12 +46,12 @@ class VerifiedToken(NamedTuple):
 
     Attributes:
         user: The user that the rules name. It may not exist.
-        is_name_from_token: Whether a claim supplied the name or a part of it. Such a user must not be a superuser.
+        is_name_from_token: Whether a claim supplied the name or a part of it. Such a user must not be a superuser,
+            or an administrator of users or ACLs.
         subject: The claim `sub`, shortened and printable.
         ends_ms: The claim `exp` plus the allowed clock skew.
         issued_ms: The claim `iat`, if it is a time. It is by the provider's clock, and may be in the future.
         clock_skew_ms: How far the provider's clock may be ahead.
-        refuses_administrator: Whether the user must not be an administrator of users or ACLs either.
     """
 
     user: str
@@ -64,7 +61,6 @@ class VerifiedToken(NamedTuple):
     ends_ms: int
     issued_ms: int | None = None
     clock_skew_ms: int = 0
-    refuses_administrator: bool = False
 
 
 class TokenVerifier(Protocol):
@@ -109,16 +105,7 @@ def check_claims(claims: Mapping[str, Any], provider: Provider, now_ms: int) -> 
         ends_ms=ends_ms,
         issued_ms=_time_ms(claims.get("iat")),
         clock_skew_ms=provider.clock_skew_ms,
-        refuses_administrator=match.rule.copies_name and provider.refuse_administrators,
     )
-
-
-def exposed_administrators(view: SecurityView, provider: Provider) -> list[str]:
-    """Return the administrators as whom an account at the provider logs in merely by having a matching name."""
-    rules = [rule for rule in provider.rules if rule.copies_name]
-    if provider.refuse_administrators or not rules:
-        return []
-    return [name for name in Administrators(view).except_superusers() if any(rule.can_copy(name) for rule in rules)]
 
 
 def check_key_url(url: str) -> None:

@@ -42,11 +42,6 @@ class PrincipalRule(NamedTuple):
         """Whether the credential supplies the user's name or a part of it, instead of the rule."""
         return self.star and (not self.user or "*" in self.user)
 
-    def can_copy(self, name: str) -> bool:
-        """Return whether some credential could supply this user's name through the rule's `*`."""
-        before, _, after = self.user.partition("*")
-        return self.copies_name and bool(_between(before, name, after))
-
     def user_of(self, value: str) -> str | None:
         """Return the user that a field value maps to, or None if the rule does not match."""
         if not self.star:

@@ -15,8 +15,6 @@ import pytest
 
 import flyq
 from flyq.app.config import load_config
-from flyq.cli.doctor import oauth
-from flyq.cli.doctor.facts import BrokerFacts, Facts
 from flyq.model.security import Acl, Operation, ResourceKind
 from tests.support.commands import ROOT
 from tests.support.security.broker import Secure, write_settings
@@ -167,7 +165,6 @@ async def test_a_providers_settings_log_in_only_their_application(
     form = FORMATS[provider]
     imitate(issuer, form)
     for_broker, for_client = (local(settings, issuer) for settings in documented()[provider])
-    assert "refuse_administrators = true" in for_broker
     async with running(tmp_path, for_broker) as secure:
         await secure.user("shop", [Acl("User:shop", Operation.ALL, ResourceKind.TOPIC, "orders")])
         if form.token_url:
@@ -188,13 +185,6 @@ def first_section(issuer: Issuer) -> str:
     return re.sub('https?://[^"]+', issuer.url, section)
 
 
-async def doctor(secure: Secure) -> list[tuple[str, str]]:
-    async with secure.connect() as client:
-        broker = BrokerFacts((await client.admin.describe_brokers())[1])
-    findings = oauth.administrators(Facts(brokers={1: broker, 2: broker, 3: BrokerFacts()}))
-    return [(finding.severity, finding.seen.rpartition(": ")[2]) for finding in findings]
-
-
 ALTER_ACLS = Acl("User:deployer", Operation.ALTER, ResourceKind.CLUSTER, "*")
 
 
@@ -203,20 +193,5 @@ async def test_the_guide_admits_an_administrator_only_by_a_rule_that_names_it(tm
     async with running(tmp_path, section) as secure:
         await secure.user("deployer", [ALTER_ACLS])
         status, reason = await log_in(secure, issuer.mint("deployer"))
-        assert status == 401 and "refuse_administrators" in reason
+        assert status == 401 and "deployer may change users or ACLs" in reason
         assert await log_in(secure, issuer.mint("4f1c")) == (200, "deployer")
-        assert await doctor(secure) == []
-
-
-async def test_by_default_an_administrator_logs_in_and_is_named(
-    tmp_path: Path, issuer: Issuer, caplog: pytest.LogCaptureFixture
-) -> None:
-    async with running(tmp_path, first_section(issuer).replace("refuse_administrators = true", "")) as secure:
-        await secure.user("deployer", [ALTER_ACLS])
-        assert await log_in(secure, issuer.mint("deployer")) == (200, "deployer")
-        assert await doctor(secure) == [("info", "deployer")]
-        await until(lambda: "users or ACLs: deployer;" in caplog.text, "the log names the new administrator")
-        await secure.broker.stop()
-        caplog.clear()
-        await secure.start()
-        await until(lambda: "users or ACLs: deployer;" in caplog.text, "the log names it after a restart")

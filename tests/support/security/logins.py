@@ -31,7 +31,7 @@ class FakeVerifier:
     """Accepts `eyJ.USER.KIND`, until `ends_ms`.
 
     The kind `rule` means that a rule spells out the user, `new-key` waits for `key_fetched`, `outage` raises
-    `BrokerBusy`, and `expired` is refused. `strict` is from a section with `refuse_administrators`.
+    `BrokerBusy`, and `expired` is refused.
     """
 
     def __init__(self, ends_ms: int) -> None:
@@ -49,7 +49,7 @@ class FakeVerifier:
             raise BrokerBusy("the provider is unreachable")
         elif kind == "expired":
             raise AuthenticationFailed("the token expired; the time is now", {"issuer": ISSUER, "subject": "id-7"})
-        return VerifiedToken(user, kind != "rule", ISSUER, "id-7", self.ends_ms, self.issued_ms, 0, kind == "strict")
+        return VerifiedToken(user, kind != "rule", ISSUER, "id-7", self.ends_ms, self.issued_ms)
 
 
 class LoginRig:

@@ -47,7 +47,6 @@ def test_a_broker_without_the_section_is_named() -> None:
         ("principals", {"rules": (RULES[0], parse_claim_rule("sub has *"))}),
         ("audience_claim", {"audience_claim": ("client_id",)}),
         ("allow_unverified_email", {"allow_unverified_email": True}),
-        ("refuse_administrators", {"refuse_administrators": True}),
         ("jwks_url", {"jwks_url": "https://sso.test/keys"}),
         ("clock_skew_ms", {"clock_skew_ms": 0}),
     ],
@@ -59,3 +58,13 @@ def test_a_different_setting_is_named(setting: str, changes: dict[str, Any]) -> 
 
 def test_rules_have_the_digest_of_release_0_7() -> None:
     assert oauth_info(PROVIDER).digests["principals"] == "c4c357fc089e2ef9"
+
+
+def test_a_setting_that_only_the_previous_release_has_is_no_difference() -> None:
+    previous = oauth_info(PROVIDER)
+    previous.digests["refuse_administrators"] = "b5bea41b6c623f7c"
+    brokers = {
+        number: BrokerFacts(DescribeBrokerResponse(number, "c", "v", oauth=[section]))
+        for number, section in enumerate((previous, oauth_info(PROVIDER)), 1)
+    }
+    assert [finding.severity for finding in sections(Facts(brokers=brokers))] == ["ok"]

@@ -250,10 +250,13 @@ async def test_a_token_that_is_dated_ahead_does_not_survive_a_deletion(rig: Logi
         await log_in(rig, "eyJ.ann.ok")
 
 
-async def test_a_session_ends_when_its_user_becomes_a_refused_administrator(rig: LoginRig) -> None:
-    strict, default = await session_of(rig, "eyJ.ann.strict"), await session_of(rig, "eyJ.ann.ok")
+async def test_a_session_ends_when_its_user_becomes_an_administrator_unless_a_rule_names_it(rig: LoginRig) -> None:
+    copied = await session_of(rig, "eyJ.ann.ok")
+    named = await session_of(rig, "eyJ.ann.rule")
     rig.add_acls(Acl("User:ann", Operation.ALTER, ResourceKind.USER, "*"))
-    assert "administrator" in rig.logins.end_reason(strict) and not rig.logins.end_reason(default)
+    assert "administrator" in rig.logins.end_reason(copied) and not rig.logins.end_reason(named)
+    with pytest.raises(AuthenticationFailed, match="ann may change users or ACLs"):
+        await log_in(rig, "eyJ.ann.ok")
 
 
 def test_a_cookie_from_a_clock_that_was_ahead_is_refused(rig: LoginRig) -> None:

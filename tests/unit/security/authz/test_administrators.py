@@ -1,12 +1,10 @@
-"""Who counts as an administrator of users or ACLs, and which OAuth rules can name one."""
+"""Who counts as an administrator of users or ACLs."""
 
 from __future__ import annotations
 
 import pytest
 
 from flyq.model.security import Acl, Operation, ResourceKind, SecurityView, User
-from flyq.security.authn.oauth import Provider, exposed_administrators
-from flyq.security.authn.principal_rules import parse_claim_rule
 from flyq.security.authz.administrators import Administrators
 
 
@@ -41,18 +39,3 @@ def view(acls: str) -> SecurityView:
 )
 def test_administrators_other_than_superusers(acls: str, names: list[str]) -> None:
     assert Administrators(view(acls)).except_superusers() == names
-
-
-@pytest.mark.parametrize(
-    ("rule", "names"),
-    [
-        ("email=*@a.test", ["ann", "x.bob"]),
-        ("scope has * -> x.*", ["x.bob"]),
-        ("sub=* -> an*nn", []),
-        ("sub=* -> ann", []),
-        ("sub=ann", []),
-    ],
-)
-def test_the_administrators_whose_names_a_token_can_supply(rule: str, names: list[str]) -> None:
-    provider = Provider("sso", "https://sso.test", ("flyq",), (parse_claim_rule(rule),), 0, 100)
-    assert exposed_administrators(view("allow * alter cluster *"), provider) == names
