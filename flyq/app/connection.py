@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from flyq.app.config import ClientSection, Settings, load_settings, misspelled_variables
+from flyq.app.config import ClientSection, Settings, check_variables, is_client_key, load_settings
 from flyq.app.config_values import entries
 from flyq.host.reloading import FileSecret, plain_secret
 from flyq.model.errors import ConfigError
 
 if TYPE_CHECKING:
     from ssl import SSLContext
-
-_log = logging.getLogger("flyq.client")
 
 _ARGUMENTS = {
     "client_id": "client_id",
@@ -53,10 +50,10 @@ def connection_settings(file: str | os.PathLike[str] | None = None) -> dict[str,
         Keyword arguments for `connect`: `bootstrap`, which defaults to `localhost:7171`, and those that are configured.
 
     Raises:
-        ConfigError: A file cannot be read, or a setting is unknown or invalid.
+        ConfigError: A file cannot be read, a setting is unknown or invalid, or a variable lacks its second
+            underscore.
     """
-    for typed, name in misspelled_variables(os.environ).items():
-        _log.warning("ignoring the variable %s; the setting is %s", typed, name)
+    check_variables(os.environ, {}, is_client_key)
     path = os.environ.get("FLYQ_CONFIG") or None if file is None else os.fspath(file)
     settings = load_settings(path, os.environ, {})
     section = client_section(settings, path)

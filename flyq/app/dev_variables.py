@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Mapping
 
-from flyq.app.config import BrokerConfig, load_config, parse_value, read_environment
+from flyq.app.config import BrokerConfig, check_variables, is_client_key, load_config, parse_value, read_environment
 from flyq.app.config_values import is_loopback
 from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
@@ -21,7 +21,11 @@ _OF_ANOTHER_BROKER = ("broker.data_dir", "broker.cluster_id", "cluster.", "peer.
 def usable_variables(
     env: Mapping[str, str], flags: Mapping[str, object], warn: Callable[[str], None]
 ) -> dict[str, str]:
-    """Return the variables with which the broker can start, and call `warn` for the others."""
+    """Return the variables with which the broker can start, and call `warn` for the others.
+
+    Raises `ConfigError` for a variable that lacks its second underscore.
+    """
+    check_variables(env, flags, lambda key: not is_client_key(key) and not key.startswith(_OF_ANOTHER_BROKER))
     keys = {name: key for name, key, _ in read_environment(env)}
     if foreign := [name for name, key in keys.items() if key.startswith(_OF_ANOTHER_BROKER)]:
         warn(f"ignoring {', '.join(foreign)}: flyq dev joins no cluster, and keeps data in --data-dir")

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+from pathlib import PurePath
 
 from flyq.app.config import Override
 from flyq.app.image.kafka_variables import Variable
 from flyq.host import machine
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.errors import ForeignFolder, ReadOnlyFolder
+from flyq.model.errors import ConfigError, ForeignFolder, ReadOnlyFolder
 from flyq.storage.datadir.directory import DIRECTORY_META
 
 VOLUME = "/var/lib/flyq"
@@ -49,6 +50,7 @@ def check_data_directory(path: str) -> list[str]:
     """Return warnings about the data and the volumes that a broker with this directory does not use.
 
     Raises:
+        ConfigError: A volume for Kafka's data is mounted, but a new broker would keep its data outside every volume.
         ForeignFolder: Kafka has used the directory.
         ReadOnlyFolder: This user cannot write to it.
     """
@@ -69,11 +71,21 @@ def check_data_directory(path: str) -> list[str]:
     ]
     volumes = _volumes()
     if volumes and not any(f"{real}/".startswith(f"{volume}/") for volume in volumes):
+        if not _may_hold_data(path) and not _is_on_a_mount(real):
+            raise ConfigError(
+                f"the data directory {path} is not on the volume at {volumes[0]}, so its records would be lost with "
+                f"the container; set KAFKA_LOG_DIRS to {KAFKA_VOLUMES[volumes[0]]}, or remove the volume"
+            )
         warnings.append(
             f"the volume at {volumes[0]} keeps no data, because the data directory is {path}; to use the volume, "
             f"stop the broker, move the files to {KAFKA_VOLUMES[volumes[0]]}, and set KAFKA_LOG_DIRS to that"
         )
     return warnings
+
+
+def _is_on_a_mount(path: str) -> bool:
+    """The container's root does not count."""
+    return any(machine.is_mount(str(directory)) for directory in (path, *PurePath(path).parents[:-1]))
 
 
 def _volumes() -> list[str]:

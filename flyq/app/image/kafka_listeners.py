@@ -29,7 +29,7 @@ class _Entry(NamedTuple):
 class DeclaredListener(NamedTuple):
     """A listener, with the names of the variables that gave its port and its advertised address.
 
-    `host` is the loopback address to bind, or empty for all IPv4 and IPv6 interfaces.
+    `host` is the address or name to bind, or empty for all IPv4 and IPv6 interfaces.
     """
 
     name: str
@@ -74,7 +74,7 @@ def declared_listeners(
                 "localhost to the host"
             )
         address = host_name() if entry.host in ANY_ADDRESS else entry.host, entry.port
-        port, host = ports.get(entry.name, entry), _bind_host(entry.name, ports, warnings)
+        port, host = ports.get(entry.name, entry), _bind_host(entry.name, ports)
         listeners.append(
             DeclaredListener(entry.name, host, port.port, *address, port.variable.name, entry.variable.name)
         )
@@ -91,18 +91,20 @@ def declared_listeners(
     return listeners
 
 
-def _bind_host(name: str, bound: Mapping[str, _Entry], warnings: list[str]) -> str:
-    """Return the loopback address that a listener is restricted to, or an empty string for all interfaces."""
-    if (entry := bound.get(name)) is None:
-        # Kafka refuses an advertised listener that is not bound, so a misspelled name must not lift a restriction.
-        return next(filter(None, (loopback_address(other.host) for other in bound.values())), "")
-    loopback, address = loopback_address(entry.host), ip_address(entry.host)
-    if not loopback and address is not None and not address.is_unspecified:
-        warnings.append(
-            f"the listener {name} of {entry.variable.name} binds all interfaces, not only {address}; to restrict "
-            "it, set FLYQ_LISTEN__HOST"
-        )
-    return loopback
+def _bind_host(name: str, bound: Mapping[str, _Entry]) -> str:
+    """Return the address or name that a listener is restricted to, or an empty string for all interfaces."""
+    if (entry := bound.get(name)) is not None:
+        return _restriction(entry.host)
+    # Kafka refuses an advertised listener that is not bound, so a misspelled name must not lift a restriction.
+    hosts = [_restriction(other.host) for other in bound.values()]
+    return next(filter(loopback_address, hosts), "") or next(filter(None, hosts), "")
+
+
+def _restriction(host: str) -> str:
+    address = ip_address(host)
+    if address is not None and address.is_unspecified:
+        return ""
+    return loopback_address(host) or (host if address is None else str(address))
 
 
 def _with_bitnami_port(listeners: list[DeclaredListener], warnings: list[str]) -> list[DeclaredListener]:

@@ -6,12 +6,12 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from flyq.app.misspelled_variables import is_service_link
 from flyq.model.errors import ConfigError
 
 MANUAL = "docs/guides/containers.md"
 NUMBER = re.compile(r"[+-]?[0-9]{1,19}")
 
-_SERVICE_LINK = re.compile(r".*_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_ADDR|_PORT|_PROTO)?)")
 _WITHOUT_MEANING = re.compile(
     "|".join(
         (
@@ -26,11 +26,7 @@ _WITHOUT_MEANING = re.compile(
     )
 )
 """ZooKeeper, KRaft, the JVM, replication, internal topics, and delays that FlyQ keeps short anyway."""
-_ALWAYS_IN_EFFECT = {
-    "delete.topic.enable": "true",
-    "log.cleaner.enable": "true",
-    "unclean.leader.election.enable": "false",
-}
+_ALWAYS_IN_EFFECT = {"unclean.leader.election.enable": "false"}
 
 
 class Variable(NamedTuple):
@@ -59,7 +55,7 @@ class KafkaVariables:
         self._read: set[str] = set()
         for name in sorted(env):
             value = _unquote(env[name].strip())
-            if name.startswith("KAFKA_") and value and not _is_service_link(name, value):
+            if name.startswith("KAFKA_") and value and not is_service_link(name, value):
                 key = name.removeprefix("KAFKA_").removeprefix("CFG_").lower().replace("_", ".")
                 self._by_property.setdefault(key, []).append(Variable(name, value))
 
@@ -89,11 +85,6 @@ class KafkaVariables:
             for variable in variables
             if _ALWAYS_IN_EFFECT.get(key) != variable.value.lower()
         )
-
-
-def _is_service_link(name: str, value: str) -> bool:
-    """Whether Kubernetes has set the variable, because there is a service named `kafka` or `kafka-...`."""
-    return bool(_SERVICE_LINK.fullmatch(name)) or (name.endswith("_PORT") and "://" in value)
 
 
 def _unquote(value: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 
 import pytest
@@ -26,13 +25,11 @@ MIN_INSYNC = "min.insync.replicas"
 ADVICE = "flyq admin configs alter --cluster -c min.insync.replicas=3"
 
 
-async def test_min_insync_replicas_is_not_reported_as_enforced(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_min_insync_replicas_is_not_reported_as_enforced(tmp_path: Path) -> None:
     config = BrokerConfig(
         broker=BrokerSection(data_dir=str(tmp_path / "data")),
         listen=ListenSection(port=0),
-        log=TopicConfig(min_insync_replicas=3, flush_ms=7),
+        log=TopicConfig(flush_ms=7),
     )
     async with Broker(config) as broker, flyq.connect(broker.address) as client:
         await client.admin.create_topics(["t"])
@@ -42,19 +39,17 @@ async def test_min_insync_replicas_is_not_reported_as_enforced(
             assert configs["flush.ms"] == ConfigValue("7", "broker")
         await back_up(client, tmp_path / "backup")
     assert BackupDirectory(str(tmp_path / "backup")).read_manifest().metadata.broker_configs == {"flush.ms": "7"}
-    assert [record.levelno for record in caplog.records if ADVICE in record.getMessage()] == [logging.WARNING]
 
 
 @pytest.mark.parametrize("command", [("config", "check"), ("serve", "--check-config", "--config")])
-@pytest.mark.parametrize(("value", "warns"), [(3, True), (2, False)])
-def test_configuration_checks_warn_of_min_insync_replicas(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str], command: tuple[str, ...], value: int, warns: bool
+@pytest.mark.parametrize(("value", "is_refused"), [(3, True), (2, False)])
+def test_configuration_checks_refuse_min_insync_replicas(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], command: tuple[str, ...], value: int, is_refused: bool
 ) -> None:
     file = tmp_path / "flyq.toml"
     file.write_text(f"[log]\nmin_insync_replicas = {value}\n")
-    assert run([*command, str(file)]) == 0
-    err = capfd.readouterr().err
-    assert ("warning" in err, ADVICE in err) == (warns, warns)
+    assert run([*command, str(file)]) == (2 if is_refused else 0)
+    assert (ADVICE in capfd.readouterr().err) == is_refused
 
 
 async def test_kafka_clients_cannot_delete_records_under_a_default_of_compact(tmp_path: Path) -> None:

@@ -41,9 +41,12 @@ def test_variables_take_precedence_over_the_file(tmp_path: Path, monkeypatch: py
         flyq.connection_settings(tmp_path / "missing.toml")
 
 
-def test_a_misspelled_variable_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("logging.Logger.warning", lambda _, text, *values: warnings.append(text % values))
-    warnings: list[str] = []
+def test_a_misspelled_variable_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLYQ_CLIENT_TLS", "true")
-    flyq.connection_settings()
-    assert warnings == ["ignoring the variable FLYQ_CLIENT_TLS; the setting is FLYQ_CLIENT__TLS"]
+    with pytest.raises(ConfigError, match=r"FLYQ_CLIENT_TLS: .* rename it to FLYQ_CLIENT__TLS"):
+        flyq.connection_settings()
+
+
+def test_a_client_ignores_variables_that_resemble_a_brokers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FLYQ_KAFKA_PORT", "9092")
+    assert "bootstrap" in flyq.connection_settings()

@@ -14,7 +14,7 @@ from flyq.app.image.data_directory import check_data_directory, choose_data_dire
 from flyq.app.image.kafka_variables import Variable
 from flyq.host import machine, process
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.errors import ForeignFolder, ReadOnlyFolder
+from flyq.model.errors import ConfigError, ForeignFolder, ReadOnlyFolder
 
 HOME, CONFLUENT, BITNAMI = "/var/lib/flyq/data", "/var/lib/kafka/data", "/bitnami/kafka/data"
 
@@ -65,7 +65,6 @@ def container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Container:
         ("/bitnami", (), BITNAMI, ""),
         ("/tmp/kraft-combined-logs", (), "/tmp/kraft-combined-logs", ""),  # noqa: S108 - below the test's directory
         ("/kafka", ("/kafka/logs",), "/kafka/logs", ""),
-        ("/kafka", ("/kafka-logs",), "/kafka-logs", "the volume at /kafka keeps no data"),
         ("", ("/first", "/second"), "/first", "only /first"),
     ],
 )
@@ -84,6 +83,15 @@ def test_an_empty_volume_does_not_hide_data(container: Container, own_device: bo
     container.mount(CONFLUENT, own_device=own_device)
     path, [warning] = container.start()
     assert (path, f"the volume at {CONFLUENT} keeps no data" in warning) == (HOME, True)
+
+
+def test_new_data_beside_the_volume_needs_a_volume_of_its_own(container: Container) -> None:
+    container.mount("/kafka")
+    with pytest.raises(ConfigError, match="would be lost with the container"):
+        container.start("/kafka-logs/data")
+    container.mount("/kafka-logs")
+    _, [warning] = container.start("/kafka-logs/data")
+    assert "the volume at /kafka keeps no data" in warning
 
 
 def test_a_second_volume_does_not_hide_the_first(container: Container) -> None:

@@ -33,7 +33,7 @@ def configured(env: dict[str, str]) -> BrokerConfig:
 
 
 def addresses(config: BrokerConfig) -> dict[int, str]:
-    ports = [(config.kafka.port, *parse_address(config.kafka.advertise))]
+    ports = [(config.kafka.port, *parse_address(config.kafka.advertise))] if config.kafka.enabled else []
     ports += [listener.kafka for listener in config.additional_listeners()]
     return {port: f"{host}:{advertised}" for port, host, advertised in ports}
 
@@ -43,7 +43,9 @@ def test_every_port_advertises_what_kafka_does(name: str) -> None:
     case = ENVIRONMENTS[name]
     config = configured(case.variables)
     assert (config.broker.id, addresses(config)) == (case.node_id, case.addresses)
-    assert {config.listen.host, *(listener.host for listener in config.additional_listeners())} == {""}
+    named = {29092: "kafka"} if "//kafka:29092" in case.variables.get("KAFKA_LISTENERS", "") else {}
+    assert config.listen.host == ""
+    assert {one.kafka.port: one.host for one in config.additional_listeners() if one.host} == named
     assert set(config.listen.names) == {address.rpartition(":")[0] for address in case.addresses.values()}
     assert translated(case.variables).warnings == []
 
@@ -103,24 +105,29 @@ def test_bitnamis_default_port_never_displaces_a_listener() -> None:
         ("KAFKA_LISTENERS=A://LocalHost:1,CONTROLLER://:2", {7171: "127.0.0.1", 1: "127.0.0.1"}),
         ("KAFKA_LISTENERS=A://127.1:1,B://[::ffff:127.0.0.2]:2", {7171: "127.0.0.1", 1: "127.0.0.1", 2: "127.0.0.2"}),
         ("KAFKA_LISTENERS=A://[::1]:1,B://ip6-localhost:2", {7171: "127.0.0.1", 1: "::1", 2: "::1"}),
-        ("KAFKA_LISTENERS=A://localhost:1,B://kafka:2", {7171: "", 1: "127.0.0.1", 2: ""}),
-        ("KAFKA_LISTENERS=A://localhost.example.com:1,CONTROLLER://localhost:2", {7171: "", 1: ""}),
+        ("KAFKA_LISTENERS=A://localhost:1,B://kafka:2", {7171: "127.0.0.1", 1: "127.0.0.1", 2: "kafka"}),
+        ("KAFKA_LISTENERS=A://192.0.2.1:1,B://0.0.0.0:2", {7171: "", 1: "192.0.2.1", 2: ""}),
+        ("KAFKA_LISTENERS=A://[2001:db8::1]:1,B://[::]:2", {7171: "", 1: "2001:db8::1", 2: ""}),
+        ("KAFKA_LISTENERS=A://192.0.2.1:1\nKAFKA_ADVERTISED_LISTENERS=B://a:1", {7171: "127.0.0.1", 1: "192.0.2.1"}),
+        ("KAFKA_LISTENERS=A://kafka:1\nFLYQ_LISTEN__HOST=127.0.0.2", {7171: "127.0.0.2", 1: "127.0.0.2"}),
+        ("KAFKA_LISTENERS=A://localhost.test:1,CONTROLLER://localhost:2", {7171: "127.0.0.1", 1: "localhost.test"}),
         ("KAFKA_LISTENERS=A://localhost:1\nKAFKA_ADVERTISED_LISTENERS=B://a:1", {7171: "127.0.0.1", 1: "127.0.0.1"}),
         ("KAFKA_HOST_NAME=127.0.0.1\nKAFKA_ADVERTISED_HOST_NAME=a", {7171: "127.0.0.1", 9092: "127.0.0.1"}),
         ("KAFKA_ADVERTISED_LISTENERS=A://localhost:1", {7171: "", 1: ""}),
         ("KAFKA_LISTENERS=A://localhost:1,B://localhost:2\nFLYQ_LISTEN__HOST=", {7171: "", 1: "", 2: ""}),
     ],
 )
-def test_a_loopback_address_is_never_widened(text: str, hosts: dict[int, str]) -> None:
+def test_an_address_is_never_widened(text: str, hosts: dict[int, str]) -> None:
     config = configured(assignments(text) | {"KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "A:PLAINTEXT,B:PLAINTEXT"})
     ports = [config.listen.port, *[config.kafka.port] * config.kafka.enabled]
     additional = {listener.kafka.port: listener.host for listener in config.additional_listeners()}
     assert dict.fromkeys(ports, config.listen.host) | additional == hosts
 
 
-def test_another_address_is_widened_with_a_warning() -> None:
-    [warning] = translated({"KAFKA_LISTENERS": "PLAINTEXT://192.0.2.1:9092"}).warnings
-    assert "binds all interfaces, not only 192.0.2.1" in warning
+@pytest.mark.parametrize("name", ["KAFKA_DELETE_TOPIC_ENABLE", "KAFKA_CFG_LOG_CLEANER_ENABLE"])
+def test_a_protection_that_flyq_lacks_is_refused(name: str) -> None:
+    with pytest.raises(ConfigError, match=f"{name}: FlyQ cannot turn this off"):
+        translated(LISTENER | {name: "false"})
 
 
 @pytest.mark.parametrize(
@@ -301,7 +308,7 @@ def test_warnings_name_what_has_no_effect_but_show_no_value() -> None:
         KAFKA_MESSAGE_MAX_BYTES=200000000
         KAFKA_NUM_IO_THREADS=2
         KAFKA_SSL_KEY_PASSWORD=secret
-        KAFKA_DELETE_TOPIC_ENABLE=false
+        KAFKA_DELETE_TOPIC_ENABLE=true
         KAFKA_LOG_CLEANER_ENABLE=true
         KAFKA_HEAP_OPTS=-Xmx1G
         KAFKA_UI_SERVICE_PORT_HTTP=8080
@@ -310,7 +317,7 @@ def test_warnings_name_what_has_no_effect_but_show_no_value() -> None:
     assert "KAFKA_DEFAULT_REPLICATION_FACTOR" in replicas
     assert "PEERS" in listener and "9091" in listener
     assert "KAFKA_MESSAGE_MAX_BYTES is lowered" in size
-    assert ": KAFKA_DELETE_TOPIC_ENABLE, KAFKA_NUM_IO_THREADS, KAFKA_SSL_KEY_PASSWORD;" in ignored
+    assert ": KAFKA_NUM_IO_THREADS, KAFKA_SSL_KEY_PASSWORD;" in ignored
 
 
 def test_a_single_broker_may_have_any_id_without_zookeeper() -> None:
@@ -349,15 +356,22 @@ def volume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_a_file_takes_precedence_over_the_variables(volume: Path) -> None:
     (file := volume / "flyq.toml").touch()
     (other := volume / "other.toml").write_text("[listen]\nport = 1\n")
-    assert container_startup(None, {"FLYQ_CONFIG": str(other)}) == container.Startup(str(file), warnings=[])
+    assert container_startup(None, {"FLYQ_CONFIG": str(other)}) == container.Startup(str(file))
     startup = container_startup(None, LISTENER | {"KAFKA_AUTHORIZER_CLASS_NAME": "x", "KAFKA_CREATE_TOPICS": "a:1:1"})
     assert (startup.file, startup.settings, startup.topics) == (str(file), (), ())
-    assert "remove KAFKA_ADVERTISED_LISTENERS" in startup.warnings[0]
     assert container_startup("given.toml", {}).file == "given.toml"
     file.unlink()
     assert container_startup(None, LISTENER | {"FLYQ_CONFIG": str(other)}).file == str(other)
     with pytest.raises(ConfigError, match="cannot be read"):
         container_startup(None, LISTENER | {"FLYQ_CONFIG": str(file)})
+
+
+def test_a_file_beside_variables_that_would_replace_it_is_refused(volume: Path) -> None:
+    (file := volume / "flyq.toml").write_text("[listen]\nport = 1\n")
+    with pytest.raises(ConfigError, match="remove KAFKA_ADVERTISED_LISTENERS, or set FLYQ_CONFIG"):
+        container_startup(None, LISTENER)
+    assert container_startup(None, LISTENER | {"FLYQ_CONFIG": str(file)}).file == str(file)
+    assert container_startup(str(file), LISTENER).file == str(file)
 
 
 def test_a_mounted_server_properties_is_refused(volume: Path, monkeypatch: pytest.MonkeyPatch) -> None:
