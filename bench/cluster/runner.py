@@ -78,7 +78,7 @@ class ClusterRunner(Runner):
 
 
 async def read_counters(brokers: FlyqCluster) -> Counter[str]:
-    """Return the sums over all brokers. Versions before 0.5.0 count only flushes."""
+    """Return the sums over all brokers."""
     totals: Counter[str] = Counter()
     async with aiohttp.ClientSession(raise_for_status=True) as session:
         for address in brokers.addresses.values():

@@ -17,7 +17,6 @@ from pathlib import Path
 from statistics import median
 
 from bench import disks
-from bench.event_loop import loop_factory
 from bench.fleet.brokers import brokers_for
 from bench.fleet.clients import FRANZ_GO
 from bench.fleet.workloads import measure_workload, write_input
@@ -33,6 +32,7 @@ from bench.published.idle_polling import idle_polling
 from bench.source_tree import CannotCompare
 from bench.systems.programs import Unavailable
 from bench.table import format_number, text_table
+from flyq.program.runtime import loop_factory
 
 ROWS = {f"{row.setup}/{row.action}": row for row in plan.ROWS if row.system == "flyq" and row.client == FRANZ_GO}
 _UNITS = {"rate": "/s", "p50": "ms", "p99": "ms", "broker_cpu": "us", "memory": "MiB"}

@@ -11,7 +11,7 @@ from multiprocessing.connection import Connection
 from typing import NamedTuple
 
 import flyq
-from bench.event_loop import loop_factory
+from flyq.program.runtime import loop_factory
 
 VALUE_BYTES = 200
 

@@ -17,7 +17,6 @@ from flyq.model.errors import OffsetConflict, UnknownTopic
 from flyq.model.messages import backup as b
 from flyq.model.messages.core import AlterTopicsRequest, DeleteTopicsRequest, TopicAlteration
 from flyq.model.messages.offset import AlterGroupRequest, ResetOffsetsRequest
-from flyq.model.restored_epochs import PRODUCER_IDS_WARNING, reuse_warning
 from flyq.protocol import apis
 
 
@@ -27,12 +26,6 @@ class Destination:
     def __init__(self, client: Client) -> None:
         self._admin = client.admin
         self._remote = Remote(client)
-        self._reusing_epochs: list[str] = []
-
-    @property
-    def warnings(self) -> list[str]:
-        """The warnings about the topics that were opened."""
-        return [reuse_warning(self._reusing_epochs)] if self._reusing_epochs else []
 
     @property
     def has_remote_store(self) -> bool:
@@ -41,10 +34,6 @@ class Destination:
 
     async def metadata(self) -> b.ClusterMetadata:
         return await self._remote.metadata("imports")
-
-    def preview_warnings(self, closed: list[TopicCopy]) -> list[str]:
-        """Return the risks of these topics for running Kafka clients (M20)."""
-        return [PRODUCER_IDS_WARNING] if closed and self._remote.risks.producer_ids else []
 
     async def usable_space(self) -> dict[int, int | None]:
         return await self._remote.usable_space()
@@ -76,9 +65,7 @@ class Destination:
         # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
         opening = b.Opening(epoch, raise_feature_level=True)
         request = b.RestoreTopicRequest(topic.new, topic.marker, topic.topic_id, opening=opening)
-        response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
-        if response.reuses_epochs:
-            self._reusing_epochs.append(topic.name)
+        await self._remote.call(apis.RESTORE_TOPIC, request)
         topic.is_open = True
 
     async def read_bounds(self, copy: PartitionCopy) -> None:

@@ -63,7 +63,6 @@ class LostSourceRun:
         self._check_unknown_groups(cluster)
         # An interrupted first run has not looked at the keys, and releases before 0.7 knew fewer hashes.
         await for_topics((t for t in closed if PARTITIONER not in t.new.configs), self._matcher.choose, self.report)
-        self.report.warnings += self._flyq.preview_warnings(closed)
         self.report.warnings += LIMITS
 
     async def execute(self) -> None:
@@ -85,7 +84,6 @@ class LostSourceRun:
             topic.state.final_ends = [copy.end for copy in topic.partitions]
         await self._state.save()
         await for_topics(closed, self._flyq.open, self.report)
-        self.report.warnings += self._flyq.warnings
 
     def closed_topics(self) -> list[TopicCopy]:
         """The selected topics that are not open yet."""

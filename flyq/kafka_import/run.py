@@ -111,7 +111,6 @@ class ImportRun:
         if additions := await estimate_additions(self._source, self._closed_partitions(), cluster.brokers):
             self.report.warnings += space_warnings("import", additions, await self._flyq.usable_space())
         finish, chosen = self._options.finish, self._options.named_groups
-        self.report.warnings += self._flyq.preview_warnings(self.closed_topics())
         self.lacking_offsets = compare_offsets(
             self.groups, cluster.groups, self.topics, self.report, finish=finish, named=chosen
         )
@@ -340,7 +339,6 @@ class ImportRun:
             topic.state.final_ends = [copy.end for copy in topic.partitions]
         await self._state.save()
         await for_topics(self.closed_topics(), self._flyq.open, self.report)
-        self.report.warnings += self._flyq.warnings
 
     def _check_partitions(self, check: Callable[[PartitionCopy], FlyqError | None]) -> None:
         for copy in self._closed_partitions():

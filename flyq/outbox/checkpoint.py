@@ -1,7 +1,4 @@
-"""The checkpoint record in each of the relay's transactions, and its topic.
-
-Relays of release 0.4.0 read the value of the topic's last record, so further information must go into its headers.
-"""
+"""The checkpoint record in each of the relay's transactions, and its topic."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ async def demote(
 
 
 async def _note_suspension(admin: Admin, broker_id: int) -> None:
-    """Print what the cluster reports, because an older broker suspends nothing."""
+    """Print the suspension of automatic demotion that the cluster reports, if any."""
     for broker in (await admin.describe_cluster()).brokers:
         if broker.broker_id == broker_id and broker.suspension:
             note(suspension_text(broker))

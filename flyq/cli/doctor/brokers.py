@@ -15,7 +15,6 @@ from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
 from flyq.cli.doctor.probes import Probe
 from flyq.cli.state.reachability import is_alive, unreachable_text
 from flyq.model import reasons as codes
-from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.listeners import KAFKA, listener_protocols
 from flyq.model.messages.broker import DescribeBrokerResponse, LatencyInfo
 from flyq.model.reports.clock_skew import CLOCK_SKEW_WARNING_MS
@@ -73,11 +72,10 @@ def cluster_ids(facts: Facts) -> Iterator[Finding]:
 
 
 def versions(facts: Facts) -> Iterator[Finding]:
-    """Check that all brokers run the same version and support the same feature level."""
-    levels = {broker.broker_id: broker.level for broker in facts.cluster.brokers} if facts.cluster else {}
+    """Check that all brokers run the same version."""
     found: dict[str, list[str]] = {}
     for broker_id, probe in _by_broker(facts).items():
-        found.setdefault(_actual_version(probe.version, levels.get(broker_id)), []).append(str(broker_id))
+        found.setdefault(probe.version, []).append(str(broker_id))
     if len(found) > 1:
         oldest_first = sorted(found, key=lambda version: [int(number) for number in re.findall(r"[0-9]{1,9}", version)])
         observation = "; ".join(f"{version}: {abbreviate(sorted(found[version]))}" for version in oldest_first)
@@ -90,31 +88,6 @@ def versions(facts: Facts) -> Iterator[Finding]:
             yield Finding(INFO, codes.VERSIONS, "versions", observation, "use the same CLI version as the brokers")
         else:
             yield Finding(OK, codes.VERSIONS, "versions", f"{version} on {_responders(facts)}")
-    if facts.cluster is not None and levels:
-        max_level, cluster_level = max(levels.values()), facts.cluster.feature_level
-        if behind := sorted(str(broker_id) for broker_id, level in levels.items() if level < max_level):
-            observation = (
-                f"the cluster is at {cluster_level}; brokers support levels up to {max_level}, "
-                f"except broker {abbreviate(behind)}"
-            )
-            advice = "upgrade the remaining brokers to enable features that need the new level"
-            yield Finding(INFO, codes.FEATURE_LEVEL, "feature level", observation, advice)
-        else:
-            yield Finding(
-                OK,
-                codes.FEATURE_LEVEL,
-                "feature level",
-                f"{cluster_level}; all brokers support levels up to {max_level}",
-            )
-
-
-def _actual_version(version: str, level: int | None) -> str:
-    """Return a broker's real version. 0.2.0 brokers report "0.1.0", and are recognized by their feature level."""
-    if version != "0.1.0":
-        return version
-    if level is None:
-        return "0.1.0 or 0.2.0"
-    return "0.2.0" if level >= KAFKA_LEVEL else version
 
 
 def accelerators(facts: Facts) -> Iterator[Finding]:
@@ -190,10 +163,7 @@ def _without_diagnostics(facts: Facts, broker_id: int, broker: BrokerFacts) -> I
     if broker.error in facts.denied:
         return
     subject, observation = f"broker {broker_id}", unreachable_text(facts.cluster, broker_id, broker.error)
-    if broker.error_name == "UnknownApi":
-        observation, advice = "the broker is too old to report diagnostics", "upgrade the broker to this version"
-        yield Finding(INFO, codes.DIAGNOSTICS_UNAVAILABLE, subject, observation, advice)
-    elif not is_alive(facts.cluster, broker_id):
+    if not is_alive(facts.cluster, broker_id):
         yield Finding(ERROR, codes.BROKER_UNREACHABLE, subject, observation, _CHECK_PROCESS)
     elif broker.timed_out:
         yield unknown(codes.BROKER_UNREACHABLE, subject, observation, _CHECK_PROCESS)
@@ -257,7 +227,7 @@ def _disk(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse
 def _is_still_slow(since_start: LatencyInfo, recent: LatencyInfo | None, limit_us: int) -> bool:
     """Return whether the p99 exceeds the limit, both since the broker's start and recently.
 
-    The recent samples alone are too few for a p99, but show when the cause has ended. An older broker has none.
+    The recent samples alone are too few for a p99, but show when the cause has ended.
     """
     return since_start.count >= MIN_SAMPLES and min(since_start.p99_us, (recent or since_start).p99_us) > limit_us
 

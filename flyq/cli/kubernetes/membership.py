@@ -21,7 +21,7 @@ async def admit(admin: Admin, broker_ids: Iterable[int]) -> int | None:
         try:
             await admin.add_broker(broker_id)
         except InvalidRequest as refusal:
-            # Every refusal has this class, and older brokers send no details, so another request finds the cause.
+            # Every refusal has this class, so another request finds the cause.
             try:
                 if not await _resume(admin, broker_id):
                     continue

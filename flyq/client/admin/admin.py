@@ -1381,7 +1381,7 @@ class Admin:
             validate_only: Validate the request without applying it.
 
         Returns:
-            Whether these stay revoked if the name is used again. That needs FlyQ 0.7 or later on every broker.
+            True: these stay revoked if the name is used again.
 
         Raises:
             UnknownUser: The user does not exist.

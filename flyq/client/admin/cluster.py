@@ -14,18 +14,15 @@ from flyq.model.errors import (
     BrokerUnreachable,
     ConnectionLost,
     FlyqError,
-    InvalidRequest,
     NotLeader,
     NotReady,
     OutcomeUnknown,
     RequestTimedOut,
-    UnknownApi,
     UnknownBroker,
     UnknownPartition,
     UsageError,
     error_from_code,
 )
-from flyq.model.feature_levels import DEMOTION_LEVEL
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import broker as b
@@ -175,15 +172,7 @@ class ClusterAdmin:
                 raise UsageError("automatic demotion can be suspended only when a demotion is cancelled")
             if not 0 <= request.suspend_ms <= _MAX_SUSPENSION_MS:
                 raise UsageError("automatic demotion can be suspended for 0 to 24 days; or set broker.auto_demote")
-        try:
-            return await self.alter_broker(request)
-        except InvalidRequest:
-            # An older controller reports only an unknown action.
-            cluster = await self._executor.read(apis.DESCRIBE_CLUSTER, c.DescribeClusterRequest())
-            if old := [broker.broker_id for broker in cluster.brokers if broker.level < DEMOTION_LEVEL]:
-                message = f"demoting a broker needs feature level {DEMOTION_LEVEL}; upgrade brokers {old} first"
-                raise InvalidRequest(message) from None
-            raise
+        return await self.alter_broker(request)
 
     async def describe_health(self, *, raise_errors: bool, strict: bool = False) -> dict[int, list[str]]:
         health: dict[int, list[str]] = {}
@@ -208,7 +197,7 @@ class ClusterAdmin:
         )
         for broker, response in responses.items():
             problems = results.get(broker)
-            if not isinstance(problems, list) or isinstance(response, UnknownApi):  # an old broker has no notices
+            if not isinstance(problems, list):
                 continue
             if isinstance(response, FlyqError):
                 results[broker] = response

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.cluster.connection import Connection
-from flyq.model.errors import FlyqError, NotAvailable, UnknownApi, error_from_code
+from flyq.model.errors import FlyqError, NotAvailable, error_from_code
 from flyq.model.messages.departures import MAX_GROUPS, Departure, DescribeDeparturesRequest
 from flyq.model.messages.offset import GroupInfo
 from flyq.protocol import apis
@@ -41,6 +41,4 @@ async def _ask(executor: RequestExecutor, broker: int, groups: list[bytes]) -> D
         return found
 
     result = (await executor.ask_brokers(query, [broker]))[broker]
-    if isinstance(result, UnknownApi):
-        result = UnknownApi(f"broker {broker} does not support describe_departures; upgrade it")
     return dict.fromkeys(groups, result) if isinstance(result, FlyqError) else result

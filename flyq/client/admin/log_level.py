@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.cluster.connection import Connection
-from flyq.model.errors import FlyqError, UnknownApi, UnknownBroker
+from flyq.model.errors import FlyqError, UnknownBroker
 from flyq.model.messages import log_level as ll
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
@@ -38,12 +38,7 @@ class LogLevelAdmin:
                 raise UnknownBroker(f"unknown broker {broker}; known brokers: {', '.join(map(str, known))}")
 
         async def query(connection: Connection) -> R:
-            try:
-                return await self._executor.send(connection, api, request)
-            except UnknownApi:
-                raise UnknownApi(
-                    f"broker {connection.hello.broker_id} does not support {api.name}; upgrade it"
-                ) from None
+            return await self._executor.send(connection, api, request)
 
         results = await self._executor.ask_brokers(query, selected)
         for result in results.values():

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.model.errors import FlyqError, NotLeader, UnknownApi
+from flyq.model.errors import FlyqError, NotLeader
 from flyq.model.messages import remote as rm
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.protocol import apis
@@ -91,8 +91,6 @@ async def _request(
                 if (now := cluster.cache.leader(state.topic, state.partition)) is None or now.leader != view.leader:
                     raise NotLeader(f"the leader of partition {state.topic}-{state.partition} has changed")
             return call.result()[0]
-        except UnknownApi:
-            raise UnknownApi(f"broker {view.leader} cannot verify the remote store; upgrade it") from None
         finally:
             call.cancel()
 

@@ -21,7 +21,6 @@ from flyq.model.errors import FlyqError, UnknownToken, UsageError, error_from_co
 from flyq.model.messages import security as s
 from flyq.model.security import MAX_PASSWORD_OVERLAP_MS, SCRAM_ITERATIONS, Acl, Operation, ScramHash, check_denied_name
 from flyq.protocol import apis
-from flyq.security.authn.revocation import UNRECORDED_DELETION
 from flyq.security.authn.scram import SALT_BYTES, SASLPREP_WARNING, make_credential, saslprep
 from flyq.security.authn.tokens import ID_BYTES, SECRET_BYTES, secret_hash, token_text
 
@@ -98,10 +97,7 @@ class SecurityAdmin:
         return await self._executor.write(apis.ROTATE_PASSWORD, request, request.timeout_ms)
 
     async def delete_user(self, name: str, *, validate_only: bool) -> bool:
-        result = await self._change_user(s.UserChange(s.Change.DELETE, name), validate_only)
-        if not result.revoked and not validate_only:
-            _log.warning("user %s: %s", name, UNRECORDED_DELETION)
-        return result.revoked
+        return (await self._change_user(s.UserChange(s.Change.DELETE, name), validate_only)).revoked
 
     async def _change_user(self, change: s.UserChange, validate_only: bool) -> s.UserResult:
         request = s.AlterUsersRequest([change], TIMEOUT_MS, validate_only, _now_ms())
@@ -133,7 +129,7 @@ class SecurityAdmin:
         change = s.TokenChange(s.Change.CREATE, user, token_id, secret_hash(secret), list(scopes), expires_ms, note)
         _set_lifetime(change, lifetime_ms, has_expiry=bool(expires_ms))
         result = await self._change_token(change, validate_only)
-        return NewToken(token_text(token_id, secret), result.expires_ms or change.expires_ms or 0)
+        return NewToken(token_text(token_id, secret), result.expires_ms or expires_ms)
 
     async def alter_token(
         self,
@@ -210,7 +206,6 @@ def _set_lifetime(change: s.TokenChange, lifetime_ms: int | None, *, has_expiry:
     if type(lifetime_ms) is not int or not 0 < lifetime_ms <= s.MAX_LIFETIME_MS:
         raise UsageError(f"lifetime_ms must be from 1 to {s.MAX_LIFETIME_MS}, not {lifetime_ms!r}")
     change.lifetime_ms = lifetime_ms
-    change.expires_ms = _now_ms() + lifetime_ms  # for brokers up to 0.6.0, whose token would otherwise never expire
 
 
 async def _scram_verifiers(

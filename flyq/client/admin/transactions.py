@@ -11,7 +11,7 @@ from flyq.client.admin.executor import RequestExecutor
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.client.settings import id_bytes
-from flyq.model.errors import FlyqError, InvalidRequest, UnknownApi, UsageError, error_from_code
+from flyq.model.errors import FlyqError, InvalidRequest, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_TRANSACTIONAL_ID
 from flyq.model.messages import transaction as t
@@ -32,7 +32,8 @@ class TransactionAdmin:
         infos: list[t.TransactionInfo] = []
         while True:
             after = infos[-1].transactional_id if infos else b""
-            page = await self._read(t.DescribeTransactionsRequest(after=after, active_only=active_only))
+            request = t.DescribeTransactionsRequest(after=after, active_only=active_only)
+            page = await self._executor.read(apis.DESCRIBE_TRANSACTIONS, request)
             infos += page.transactions
             if not page.more:
                 return infos
@@ -43,7 +44,8 @@ class TransactionAdmin:
         names = list(dict.fromkeys(map(checked_id, transactional_ids)))
         infos: list[t.TransactionInfo] = []
         while chunk := names[len(infos) : len(infos) + _IDS_PER_REQUEST]:
-            first, *others = (await self._read(t.DescribeTransactionsRequest(chunk))).transactions
+            response = await self._executor.read(apis.DESCRIBE_TRANSACTIONS, t.DescribeTransactionsRequest(chunk))
+            first, *others = response.transactions
             infos.append(first)
             for info in others:
                 if info.error == InvalidRequest.code:  # the response was full, so the next request starts here
@@ -53,12 +55,6 @@ class TransactionAdmin:
             if info.error and raise_errors:
                 raise error_from_code(info.error, info.message, info.details)
         return dict(zip(names, infos, strict=True))
-
-    async def _read(self, request: t.DescribeTransactionsRequest) -> t.DescribeTransactionsResponse:
-        try:
-            return await self._executor.read(apis.DESCRIBE_TRANSACTIONS, request)
-        except UnknownApi:
-            raise UnknownApi("the broker does not support transactions; upgrade it") from None
 
     async def abort_transaction(
         self, transactional_id: TransactionalIdName, producer_id: int | None, epoch: int | None, timeout_ms: int

@@ -116,7 +116,7 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
     the latest one.
 
     `before_restart` is set if the next backup may be from a copy of this one's disks. Only a takeover removes a backup
-    whose `protected_until_ms` is not 0. FlyQ 0.5 ends the protection at that time.
+    whose `protected_until_ms` is not 0.
 
     FlyQ 0.8 ignores `summary`, and its runs drop it.
     """

@@ -41,13 +41,11 @@ from flyq.model.errors import (
     QuotaExceeded,
     RequestTimedOut,
     UnknownTopic,
-    UnsupportedVersion,
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import Message
 from flyq.model.names import check_topic_name
 from flyq.net.refusals import LOGIN_REFUSED
-from flyq.protocol import apis
 from flyq.protocol.apis import Api
 
 M = TypeVar("M", bound=Message)
@@ -428,14 +426,6 @@ class Cluster:
                 raise BrokerUnreachable(
                     f"{address}: is advertised as broker {broker_id}, but broker {hello.broker_id} responded; check "
                     "the advertised addresses"
-                )
-            supported = {r.key for r in hello.apis if r.min_version <= 1 <= r.max_version}
-            missing = [
-                a.name for a in apis.APIS.values() if 0 < a.key < apis.FIRST_OPTIONAL_KEY and a.key not in supported
-            ]
-            if missing:
-                raise UnsupportedVersion(
-                    f"{address}: the broker ({hello.broker_version}) does not support version 1 of {', '.join(missing)}"
                 )
         except FlyqError:
             connection.abort()

@@ -10,6 +10,7 @@ from flyq.client.cluster.bootstrap import Address
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.messages.core import ApiVersionsResponse, Message
+from flyq.net.client_throttle import ClientThrottle
 from flyq.protocol.apis import Api
 
 
@@ -21,14 +22,14 @@ class Connection(Protocol):
         closed: Completes when the connection is closed.
         last_received: The event loop time at which data last arrived.
         on_refusal: Called with errors of requests that expect no response (`acks=0`).
-        throttled_until: The event loop time before which no request should be sent, because a quota was exceeded.
+        throttle: The quota limits that the broker has reported.
     """
 
     hello: ApiVersionsResponse
     is_closed: bool
     closed: asyncio.Future[None]
     last_received: float
-    throttled_until: float
+    throttle: ClientThrottle
     on_refusal: Callable[[FlyqError], None] | None
 
     @property

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
-from flyq.model.errors import AuthenticationFailed, FlyqError
+from flyq.model.errors import AuthenticationFailed, FlyqError, UnsupportedVersion
 
 T = TypeVar("T")
 
@@ -29,9 +29,9 @@ class RequestFailed(FlyqError):
 
 
 def broker_errors(errors: Sequence[FlyqError]) -> list[FlyqError]:
-    """Return the errors from brokers that were reached: request errors, or else authentication failures."""
+    """Return the errors from brokers that were reached: request errors, or else refused logins and versions."""
     request_errors = [error.error for error in errors if isinstance(error, RequestFailed)]
-    return request_errors or [error for error in errors if isinstance(error, AuthenticationFailed)]
+    return request_errors or [error for error in errors if isinstance(error, AuthenticationFailed | UnsupportedVersion)]
 
 
 def _is_retriable(error: FlyqError) -> bool:

@@ -40,7 +40,6 @@ _KEY_FETCH_SECONDS = 8.0
 """How long a broker may wait for a provider's keys during a login."""
 _MIN_RENEWAL_SECONDS, _MAX_RETRY_SECONDS = 0.25, 10.0
 _OWN_TOKEN_PREFIX = "flyq_"
-_VERSIONS_WITHOUT_OAUTH = tuple(f"0.{minor}." for minor in range(7))
 
 INITIAL_BACKOFF_SECONDS = 1.0
 MAX_BACKOFF_SECONDS = 600.0
@@ -101,12 +100,6 @@ async def open_connection(
 
 
 def _check_oauth_is_possible(connection: ClientConnection, advice: Advice) -> None:
-    version = connection.hello.broker_version
-    if version.startswith(_VERSIONS_WITHOUT_OAUTH):
-        raise AuthenticationFailed(
-            f"{connection.address} runs FlyQ {version}, which accepts only tokens of the form flyq_ID_SECRET; "
-            "OAuth tokens need FlyQ 0.7 or later"
-        )
     if not connection.is_confidential:
         raise AuthenticationFailed(
             f"the token was not sent to {connection.address}, because OAuth needs TLS beyond loopback; enable TLS on "

@@ -1,24 +1,20 @@
-"""When a quota lets the client send its next request.
-
-`throttle` is optional on a `Connection`, because a program may have its own implementation of that interface.
-"""
+"""When a quota lets the client send its next request."""
 
 from __future__ import annotations
 
 import asyncio
 
 from flyq.client.cluster.connection import Connection
-from flyq.net.client_throttle import PROBE_SECONDS, ClientThrottle
+from flyq.net.client_throttle import PROBE_SECONDS
 from flyq.protocol.apis import Api
 from flyq.protocol.throttling import EXEMPT_APIS
 
-_UNTHROTTLED = ClientThrottle()
 _RECHECK_SECONDS = PROBE_SECONDS / 2
 
 
 def write_rate(connection: Connection) -> int:
     """Return the client's write quota in bytes per second, or 0 if none is known."""
-    return getattr(connection, "throttle", _UNTHROTTLED).write_rate
+    return connection.throttle.write_rate
 
 
 def retry_time(connection: Connection, api: Api, now: float) -> float:
@@ -41,4 +37,4 @@ def throttled_until(connection: Connection, api: Api) -> float:
     """Return the event loop time at which the API's throttle time ends. It may be in the past."""
     if api.key in EXEMPT_APIS:
         return 0.0
-    return getattr(connection, "throttle", _UNTHROTTLED).until.get(api.key, connection.throttled_until)
+    return connection.throttle.until.get(api.key, 0.0)

@@ -437,7 +437,7 @@ class Fetcher:
         request, now = fetch.plan.request, self._loop.time()
         may_have_waited = fetch.plan.session is not None or size < request.max_bytes // 16 or request.min_bytes > 1
         seconds = max(0.0, now - fetch.sent_at - may_have_waited * request.max_wait_ms / 1000)
-        self.response_size.received(size, seconds + max(0.0, fetch.connection.throttled_until - now))
+        self.response_size.received(size, seconds)
 
     @staticmethod
     def _matches_request(plan: FetchPlan, response: FetchResponse, payload: memoryview) -> bool:

@@ -32,8 +32,6 @@ from flyq.model.errors import (
     error_from_code,
 )
 from flyq.model.messages.group import (
-    ASSIGNED,
-    AWAITING_RELEASE,
     JOIN,
     LEAVE,
     LEAVE_STATIC,
@@ -53,9 +51,6 @@ MAX_PENDING_HEARTBEATS = 16
 """How many heartbeats may await a response. Beyond it, the oldest is forgotten and its response ignored."""
 MAX_FORMER_IDS = 8
 """How many former ids may await the confirmation that they have left. Beyond it, the oldest is left to expire."""
-_HEARTBEAT_MS_WHILE_ASSIGNING = 300
-"""The heartbeat interval that a broker requests while an assignment is pending. The client uses it to infer `progress`
-if the broker is too old to report that field."""
 
 PartitionKey: TypeAlias = tuple[int, int]
 """A topic ID and a partition number."""
@@ -316,7 +311,7 @@ class GroupMember:
         self._has_reported_wait = False
         self._apply_success(response, sent, now)
         if self.state is State.MEMBER:
-            self.progress = (frozenset(request.topics or ()), response.progress or _guess_progress(response))
+            self.progress = (frozenset(request.topics or ()), response.progress)
 
     def on_no_response(self, request: GroupHeartbeatRequest, now: float) -> None:
         """Handle a heartbeat that failed or is overdue: the coordinator may have moved."""
@@ -376,7 +371,7 @@ class GroupMember:
         if is_waiting(error) and self.state is State.JOINING and not self._has_reported_wait:
             self._has_reported_wait = True
             self._out.append(Waiting(error))
-        if isinstance(error, _FATAL_ERRORS) or (self._share and "feature_level" in error.details):
+        if isinstance(error, _FATAL_ERRORS):
             self._out.append(Rejected(error))
             # The other rejections count towards the group's join rate, so they are retried less often.
             self._next_heartbeat_at = now + (1 if isinstance(error, NotAuthorized) else 10) * RETRY_SECONDS
@@ -408,10 +403,3 @@ class GroupMember:
         self._commit_seq = 0
         self._interval = RETRY_SECONDS
         self._next_heartbeat_at = now
-
-
-def _guess_progress(response: GroupHeartbeatResponse) -> int:
-    """Infer `progress` if the broker is too old to report it. A short heartbeat interval means a pending assignment."""
-    if response.heartbeat_ms == _HEARTBEAT_MS_WHILE_ASSIGNING:
-        return AWAITING_RELEASE
-    return ASSIGNED if response.assigned or response.heartbeat_ms > _HEARTBEAT_MS_WHILE_ASSIGNING else AWAITING_RELEASE

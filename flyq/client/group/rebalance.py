@@ -291,7 +291,7 @@ class Rebalance:
             resolved = {owned.key: offset for owned, offset in offsets.items() if offset >= 0}
             error = await store_start_offsets(self._cluster, self._group.group_id, resolved, _FETCH_SECONDS)
             if error is not None:
-                # Older brokers reject start offsets once a group has members. Store them with an ordinary commit.
+                # An ordinary commit keeps the positions too.
                 await self.commit_processed(offsets)
             waiting = [owned for owned in waiting if owned not in offsets]
             self._awaiting_start_offset -= offsets.keys()
@@ -300,7 +300,7 @@ class Rebalance:
     def _start_fetching(self, owned: AssignedPartition, tp: TopicPartition, entry: CommittedPartition) -> None:
         """Begin fetching. Without a stored offset, a partition created after the subscription starts at its beginning.
 
-        This is decided here because older brokers store no start offset for such a partition.
+        This is decided here because a broker of 0.11.0 at a low feature level stores no start offset for it.
         """
         state = self._fetcher.state
         subscribed_view = self.topics.get(tp.topic)

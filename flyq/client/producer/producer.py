@@ -162,7 +162,7 @@ class Producer(Generic[K, V]):
             OutcomeUnknown: The commit is not confirmed. No transaction begins until its outcome is known.
             FencedProducer: A newer producer has the same `transactional_id`, or an operator aborted the transaction.
             RequestTimedOut: No transaction could begin within `request_timeout_ms`. The consumers were rewound.
-            UsageError: The producer has no `transactional_id`, a transaction is open, or the brokers are too old.
+            UsageError: The producer has no `transactional_id`, or a transaction is open.
         """
         if not isinstance(self._writer, TransactionalWriter):
             raise UsageError(NOT_TRANSACTIONAL)

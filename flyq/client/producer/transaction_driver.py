@@ -19,7 +19,6 @@ from flyq.model.errors import (
     OutcomeUnknown,
     RequestTimedOut,
     TransactionNotReady,
-    UsageError,
 )
 from flyq.model.messages.core import Message
 from flyq.model.messages.offset import OffsetCommitRequest
@@ -163,8 +162,6 @@ class TransactionDriver:
         hello = connection.hello
         api = apis.INIT_TRANSACTIONS if self.state.request == "init" else apis.END_TRANSACTION
         try:
-            if all(supported.key != api.key for supported in hello.apis):
-                raise self._unsupported(f"broker {hello.broker_id} runs version {hello.broker_version}")
             seconds = min(seconds, self._cluster.settings.request_timeout_ms / 1000)
             response, _ = await self._cluster.request(
                 connection, api, self._message(), TransactionResponse, timeout=seconds
@@ -173,13 +170,8 @@ class TransactionDriver:
             if not isinstance(error, TransactionNotReady | OffsetConflict):
                 self._connection = None
                 self._failed_brokers.add(hello.broker_id)
-            if "feature_level" in error.details:
-                raise self._unsupported(error.message) from error
             raise
         return response
-
-    def _unsupported(self, reason: str) -> UsageError:
-        return UsageError(f"the cluster does not support transactions; upgrade every broker first ({reason})")
 
     def _message(self) -> Message:
         state = self.state

@@ -14,7 +14,6 @@ from flyq.client.group.membership import Accepted, Event, HeartbeatFailed, Joine
 from flyq.client.queue.driver import Driver
 from flyq.client.queue.shared import Shared
 from flyq.client.settings import ConsumerSettings
-from flyq.model.errors import FlyqError, UnknownApi, UsageError
 
 _ID_BYTES = 16
 _LEAVE_SECONDS = 1.0
@@ -93,7 +92,7 @@ class WorkerSession:
                     self._has_response.set()
                     emit("group_joined", f"joined share group {group!r}", group=group, member=member.hex())
                 case HeartbeatFailed(error, fatal=True):
-                    shared.fail(_explain(error))
+                    shared.fail(error)
                     self._has_response.set()
                 case HeartbeatFailed(error):
                     emit("group_trouble", f"share group {group!r}: {error.message}", error=type(error).__name__)
@@ -102,9 +101,3 @@ class WorkerSession:
                 case Left():
                     self._has_left.set()
                     emit("group_left", f"left share group {group!r}", group=group)
-
-
-def _explain(error: FlyqError) -> FlyqError:
-    if isinstance(error, UnknownApi) or "feature_level" in error.details:
-        return UsageError(f"workers need FlyQ 0.4 or later on every broker: {error.message}", error.details)
-    return error

@@ -103,7 +103,6 @@ class Worker(Generic[K, V]):
             UnknownTopic: A topic does not exist.
             WrongGroupType: `group_id` belongs to a consumer group.
             NotAuthorized: The user may not read the group or a topic, or create the schedules' topic and group.
-            UsageError: The brokers are too old.
         """
         for topic in self._topics:
             await self._cluster.topic(topic)

@@ -7,7 +7,7 @@ from flyq.app.config import BrokerSection
 from flyq.client.backup.remote import Remote
 from flyq.model.messages import offset as o
 from flyq.model.messages.producer import InitProducerIdRequest
-from flyq.model.restored_epochs import FIRST_OPENING_EPOCH, PRODUCER_IDS_WARNING
+from flyq.model.restored_epochs import FIRST_OPENING_EPOCH
 from flyq.protocol import apis
 from tests.support.backup.backups import broker, produce
 from tests.support.backup.failover import end_of_epoch, new_producer_id
@@ -89,7 +89,8 @@ async def test_a_restarted_cluster_is_protected(source, path, tmp_path, topics):
         if topics:
             await target.admin.create_topics(topics)
             await new_producer_id(target)
-        assert PRODUCER_IDS_WARNING not in await target.admin.restore_backup(path)
+        warnings = await target.admin.restore_backup(path)
+        assert [text for text in warnings if "will be replaced" not in text] == []
         assert await epoch(target) >= FIRST_OPENING_EPOCH
 
 

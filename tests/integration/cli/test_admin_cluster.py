@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flyq.cli.root import run
-from flyq.metadata.commands.commands import SetFeatureLevel, UncleanRecover
+from flyq.metadata.commands.commands import UncleanRecover
 from tests.support.brokers.admin_brokers import AdminBrokers
 from tests.support.commands import Result
 
@@ -366,10 +366,6 @@ def test_a_loss_is_reported_until_it_is_acknowledged(brokers: AdminBrokers, admi
 
 
 def test_health_reports_the_disk_states_in_the_metadata(brokers: AdminBrokers, admin: Admin) -> None:
-    for broker in (1, 2, 3):
-        brokers.metadata.register(broker, level=6)
-    brokers.metadata.do(SetFeatureLevel(6))
-
     def reported():
         with urllib.request.urlopen(f"http://{brokers.address}/v1/cluster/health") as response:
             documents = json.load(response), json.loads(admin("cluster", "health", "--format", "json").out)

@@ -66,7 +66,6 @@ def test_apply_repeat_and_change(flyq: Flyq, file: Path, monkeypatch: pytest.Mon
     assert done.code == 0, done.err
     check("admin apply", json.loads(done.out))
     assert "secret" not in done.out.decode() + done.err
-    assert "feature level" not in done.err  # a new cluster has no upgrade to roll back
     log_in(monkeypatch, "admin", "secret of admin")
     assert flyq("admin", "acls", "enforce", "on", "-y").code == 0
     assert flyq("admin", "apply", file) == (0, b"nothing to change\n", "")

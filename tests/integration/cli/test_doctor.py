@@ -71,7 +71,7 @@ def test_a_healthy_broker(flyq: Flyq, address: str, topic: str) -> None:
     assert seen[f"bootstrap {address}"]["severity"] == "ok"
     assert "reachable from here" in seen[f"broker 1 at {address}"]["seen"]
     assert "leads term" in seen["raft"]["seen"]
-    assert {"cluster id", "versions", "feature level", "partitions"} <= set(seen)
+    assert {"cluster id", "versions", "partitions"} <= set(seen)
     shown = flyq("doctor").out.decode()
     assert "SEVERITY" in shown and "WHAT TO DO" in shown
 

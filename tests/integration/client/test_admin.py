@@ -54,11 +54,11 @@ async def test_a_leader_that_does_not_respond(pair: tuple[FakeBroker, FakeBroker
         assert {log.broker_id for log in await client.admin.describe_logs(["t"], raise_errors=False)} == {1}
 
 
-async def test_a_strict_health_check_accepts_an_old_broker_but_not_a_failed_request(pair, client):
-    old, refusing = pair
-    old.script(apis.DESCRIBE_BROKER, *[e.UnknownApi("unknown API")] * 2)
-    refusing.script(apis.DESCRIBE_BROKER, *[e.NotAuthorized("not allowed")] * 2)
-    assert await client.admin.describe_health(strict=True, raise_errors=False) == {1: [], 2: ["not allowed"]}
+async def test_a_strict_health_check_reports_a_failed_request(pair, client):
+    first, second = pair
+    first.script(apis.DESCRIBE_BROKER, *[e.NotAuthorized("denied")] * 2)
+    second.script(apis.DESCRIBE_BROKER, *[e.NotAuthorized("not allowed")] * 2)
+    assert await client.admin.describe_health(strict=True, raise_errors=False) == {1: ["denied"], 2: ["not allowed"]}
     with pytest.raises(e.NotAuthorized):
         await client.admin.describe_health(strict=True)
 

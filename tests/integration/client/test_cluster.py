@@ -65,8 +65,8 @@ async def test_unreachable_names_every_address_and_its_error(unused_address: str
 
 
 async def test_an_older_broker_is_distinguished_from_a_broken_one(broker: FakeBroker) -> None:
-    broker.missing_apis = {apis.FETCH.key}
-    with pytest.raises(e.BrokerUnreachable, match="does not support version 1 of fetch"):
+    broker.version = "0.10.0"
+    with pytest.raises(e.UnsupportedVersion, match=r"runs FlyQ 0\.10\.0; this client needs"):
         async with flyq.connect(broker.address):
             pass
 

@@ -383,15 +383,6 @@ async def test_misuse_names_the_cause(client: Client, producer: flyq.Producer) -
         await transaction.__aenter__()
 
 
-async def test_an_old_broker_is_named(client: Client) -> None:
-    assert client._cluster is not None
-    connection = await client._cluster.any_connection()
-    supported = [api for api in connection.hello.apis if api.key != apis.INIT_TRANSACTIONS.key]
-    connection.hello = replace(connection.hello, apis=supported)
-    with pytest.raises(e.UsageError, match="upgrade every broker"):
-        await commit(client.producer(transactional_id="p"), b"v")
-
-
 async def test_a_task_of_an_aborted_block_cannot_send_in_the_next_transaction(
     flyq_broker: FlyqBroker, producer: flyq.Producer
 ) -> None:

@@ -121,9 +121,6 @@ async def test_every_token_of_a_withdrawn_key_is_refused_without_a_fetch(broker,
     for port, credential in zip(PORTS, old, strict=True):
         assert "does not publish its key" in await refusal(port, credential)
     assert issuer.count(KEYS_PATH) == fetches
-    monkeypatch.setattr("flyq.net.client.__version__", "0.7.0")  # its workers would end at a refusal
-    with pytest.raises(BrokerBusy, match="does not publish its key"):
-        await refusal(Native, old[0])
 
 
 async def test_a_worker_replaces_a_token_whose_key_is_withdrawn(broker, issuer, user) -> None:

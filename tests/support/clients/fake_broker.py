@@ -168,7 +168,7 @@ class FakeBroker(Watch):
         self.always: dict[str, Callable[[m.Message, memoryview], Any]] = {}
         self.connections: set[_FakeConnection] = set()
         self.handshake: bytes | None = None
-        self.missing_apis: set[int] = set()
+        self.version = "fake"
         self.running = asyncio.Event()
         self.running.set()
         self._server: asyncio.Server | None = None
@@ -263,8 +263,8 @@ class FakeBroker(Watch):
         return response
 
     def _api_versions(self, message: Any, payload: memoryview) -> Response:
-        ranges = [r for r in apis.api_ranges() if r.key not in self.missing_apis]
-        return m.ApiVersionsResponse(ranges, "fake", self.cluster_id, self.broker_id, 256 * 1024, 64 * MIB), ()
+        ranges = apis.api_ranges()
+        return m.ApiVersionsResponse(ranges, self.version, self.cluster_id, self.broker_id, 256 * 1024, 64 * MIB), ()
 
     def _metadata(self, message: m.MetadataRequest, payload: memoryview) -> Response:
         names = sorted(self.topics) if message.topics is None else message.topics

@@ -1,4 +1,4 @@
-"""A pod finds its broker id from the classes of errors alone, so it also works with older brokers."""
+"""A pod finds its broker id from the classes of errors alone."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ class Admin:
         for broker in range(1, 5):
             if broker == 4:
                 self.cluster.do(c.AddBroker(broker))
-            self.cluster.register(broker, level=5)
-            self.cluster.do(c.SetFeatureLevel(5))
+            self.cluster.register(broker)
         self.cluster.do(c.DrainBroker(4, True))
 
     def do(self, command: c.Command) -> bool:

@@ -11,7 +11,6 @@ from flyq.cli.admin.apply.diff import Plan
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, entry_name
 from flyq.cli.admin.placement_checks import warn_of_losses
 from flyq.cli.admin.previews import topic_warnings
-from flyq.cli.admin.users import delete_and_warn
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_ACLS_PER_COMMAND
@@ -59,10 +58,7 @@ class Execution:
         await self._acls()
         for name in plan.deleted_users:
             with self._entry(entry_name("users", name)):
-                if dry_run:  # it warns, so that the operator knows before confirming
-                    await delete_and_warn(self._client, name, dry_run=True)
-                else:
-                    await admin.delete_user(name)
+                await admin.delete_user(name, validate_only=dry_run)
         for names in () if dry_run else _chunks(plan.deleted_topics, _TOPICS_PER_REQUEST):
             self._check(await admin.delete_topics(names, timeout_ms=self._timeout_ms, raise_errors=False))
         for subject, update in plan.quotas.items():  # late, because a quota may throttle this client

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.output import Column
-from flyq.model.errors import FlyqError, UnknownApi
+from flyq.model.errors import FlyqError
 from flyq.model.inputs.times import format_time_ms
 from flyq.model.messages.departures import TIMEOUTS, Departure
 from flyq.model.reports.departures import departure_document, reason_text
@@ -39,8 +39,7 @@ def departure_notes(departures: Departures, now_ms: int) -> Iterator[str]:
     """
     for group, found in departures.items():
         if isinstance(found, FlyqError):
-            if not isinstance(found, UnknownApi):
-                yield f"warning: {id_text(group)}: its departures are unknown: {found.message}"
+            yield f"warning: {id_text(group)}: its departures are unknown: {found.message}"
             continue
         by_client: dict[tuple[str, str], list[Departure]] = {}
         for departure in found:

@@ -25,7 +25,7 @@ from flyq.client.backup.retention import Retention
 from flyq.model.errors import CorruptState, DataFolderLocked, FlyqError, StorageFailed, UnsupportedVersion
 
 _UNTIL_TAKEOVER = 2**47
-"""A `protected_until_ms` that is never reached, so that FlyQ 0.5 keeps the backup too."""
+"""A `protected_until_ms` that is never reached: only a takeover ends the protection."""
 
 
 class History:

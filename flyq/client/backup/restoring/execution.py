@@ -35,7 +35,6 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages.cluster import AlterConfigsRequest
 from flyq.model.messages.core import NO_EPOCH, PartitionRef, Result
-from flyq.model.restored_epochs import reuse_warning
 from flyq.protocol import apis
 
 T = TypeVar("T")
@@ -58,19 +57,15 @@ class RestoreRun:
         self._topic_ids: dict[int, int] = {}
         """Maps each topic ID in the backup to the ID of the restored topic."""
         self._kept: dict[str, str] = {}
-        self._reusing_epochs: list[str] = []
         self._partition_warnings: list[str] = []
         self.failures: dict[str, str] = {}
         """The error of each topic that a standby run leaves behind because of a damaged or missing file."""
 
     @property
     def warnings(self) -> list[str]:
-        """Where the records of replaced topics are, which offsets expired, and which topics reuse leader epochs."""
-        found = [f"the records that topic {name} had before are in {new}" for name, new in sorted(self._kept.items())]
-        found += sorted(self._partition_warnings)
-        if self._reusing_epochs:
-            found.append(reuse_warning(self._reusing_epochs))
-        return found
+        """Where the records of replaced topics are, and which offsets expired."""
+        kept = [f"the records that topic {name} had before are in {new}" for name, new in sorted(self._kept.items())]
+        return kept + sorted(self._partition_warnings)
 
     async def validate(self) -> None:
         """Check that the cluster would accept the topics, without changing it."""
@@ -187,8 +182,6 @@ class RestoreRun:
             request.opening = replace(self._plan.opening, renamed=topic.marker != self._plan.backup_id)
         with _named_errors(topic):
             response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
-        if response.reuses_epochs:
-            self._reusing_epochs.append(topic.new.name)
         self._topic_ids[topic.source_id] = response.topic_id
 
     async def _continue_standby(self, topic: TopicPlan, copy: StandbyCopy, *, validate_only: bool = False) -> None:

@@ -11,7 +11,6 @@ from flyq.client.backup.standby import LogBounds
 from flyq.client.backup.takeover import is_same_or_copy
 from flyq.model.errors import FlyqError, UnsupportedVersion, UsageError
 from flyq.model.messages import backup as b
-from flyq.model.restored_epochs import PRODUCER_IDS_WARNING
 from flyq.model.tiered_config import check_overrides, is_tiered
 from flyq.model.topic_config import FROZEN, parse_topic_config
 from flyq.protocol import apis
@@ -50,12 +49,8 @@ async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptio
         plan.additions = b.ClusterMetadata(cluster.cluster_id)
     if additions := _additions(plan, logs):
         plan.warnings += space_warnings("restore", additions, await remote.usable_space())
-    if any(topic.new.name not in options.rename.values() for topic in plan.pending):
-        if not plan.standby:
-            plan.restarts = restart_advice(remote.risks, has_gap=plan.offset_gap > 0)
-        is_later_run = plan.standby and any(topic.standby for topic in cluster.topics)
-        if remote.risks.producer_ids and not is_later_run and not await _is_original(remote, cluster, manifest):
-            plan.warnings.append(PRODUCER_IDS_WARNING)
+    if not plan.standby and any(topic.new.name not in options.rename.values() for topic in plan.pending):
+        plan.restarts = restart_advice(remote.risks, has_gap=plan.offset_gap > 0)
     return plan
 
 

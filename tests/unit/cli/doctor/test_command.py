@@ -78,38 +78,22 @@ def test_two_clusters() -> None:
     assert finding.severity == OK
 
 
-def test_versions_and_levels() -> None:
-    facts = Facts(
-        bootstrap=[successful_probe(1), successful_probe(2, version="0.2.0")],
-        cluster=cluster(at(1, level=2), at(2, level=3)),
-    )
-    assert wrong(doctor_brokers.versions(facts)) == [(WARNING, codes.VERSIONS), (INFO, codes.FEATURE_LEVEL)]
-    [_, level] = doctor_brokers.versions(facts)
-    assert "except broker 1" in level.seen
-    same = Facts(bootstrap=[successful_probe(1, version="9")], cluster=cluster(at(1)))
-    assert wrong(doctor_brokers.versions(same)) == [(INFO, codes.VERSIONS)]
-
-
 @pytest.mark.parametrize(
     ("running", "severity", "seen"),
     [
-        ([("0.1.0", 3), ("0.1.0", 5)], WARNING, "0.1.0: 1; 0.2.0: 2"),
-        ([("0.3.0", 6), ("0.1.0", 5), ("0.1.0", 3)], WARNING, "0.1.0: 3; 0.2.0: 2; 0.3.0: 1"),
-        ([("0.1.0", 5), ("0.1.0", 5)], INFO, "the brokers run 0.2.0, this command is 0.3.0"),
-        ([("0.1.0", 3), ("0.1.0", 3)], INFO, "the brokers run 0.1.0, this command is 0.3.0"),
-        ([("0.1.0", None), ("0.3.0", None)], WARNING, "0.1.0 or 0.2.0: 1; 0.3.0: 2"),
-        ([("0.10.0", 13), ("0.9.0", 13)], WARNING, "0.9.0: 2; 0.10.0: 1"),
-        ([("0.3.0", 6), ("0.3.0", 6)], OK, "0.3.0 on all brokers"),
+        (["0.100.0", "0.11.0", "0.12.0"], WARNING, "0.11.0: 2; 0.12.0: 3; 0.100.0: 1"),
+        (["0.11.0", "0.11.0"], INFO, "the brokers run 0.11.0, this command is 0.12.0"),
+        (["0.12.0", "0.12.0"], OK, "0.12.0 on all brokers"),
     ],
 )
-def test_the_feature_level_identifies_the_release_that_misreports_its_version(running, severity, seen) -> None:
+def test_versions(running, severity, seen) -> None:
     facts = Facts(
-        version="0.3.0",
-        advertised=[successful_probe(n, version=version) for n, (version, _) in enumerate(running, 1)],
-        cluster=cluster(*(at(n, level=level) for n, (_, level) in enumerate(running, 1) if level)),
+        version="0.12.0",
+        advertised=[successful_probe(n, version=version) for n, version in enumerate(running, 1)],
+        cluster=cluster(*(at(n) for n, _ in enumerate(running, 1))),
     )
-    finding = next(doctor_brokers.versions(facts))
-    assert (finding.severity, finding.seen) == (severity, seen)
+    [finding] = doctor_brokers.versions(facts)
+    assert (finding.severity, finding.code, finding.seen) == (severity, codes.VERSIONS, seen)
 
 
 # -- brokers ----------------------------------------------------------------------------------------------
@@ -171,14 +155,11 @@ def test_clocks() -> None:
 
 def test_brokers_that_do_not_report() -> None:
     facts = Facts(
-        brokers={
-            1: BrokerFacts(error="refused", error_name="BrokerUnreachable"),
-            2: BrokerFacts(error="api 34 is not known", error_name="UnknownApi"),
-        },
+        brokers={1: BrokerFacts(error="refused"), 2: BrokerFacts(error="refused")},
         cluster=cluster(at(1, fenced=True), at(2)),
     )
     assert wrong(doctor_brokers.brokers(facts)) == [
-        (ERROR, codes.BROKER_FENCED), (ERROR, codes.BROKER_UNREACHABLE), (INFO, codes.DIAGNOSTICS_UNAVAILABLE),
+        (ERROR, codes.BROKER_FENCED), (ERROR, codes.BROKER_UNREACHABLE), (WARNING, codes.BROKER_UNREACHABLE),
     ]  # fmt: skip
 
 
@@ -349,7 +330,7 @@ def test_bundle_contents() -> None:
     assert json.loads(found["versions.json"])["brokers"]["1"]["version"] == "0.1.0"
 
 
-def test_a_bundle_keeps_the_released_file_names() -> None:
+def test_the_file_names_of_a_bundle() -> None:
     facts = make_facts()
     facts.failed_checks = {"groups": "timed out"}
     found = bundle.files(facts, [])

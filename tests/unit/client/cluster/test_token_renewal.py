@@ -23,7 +23,7 @@ class World:
 
     def __init__(self, monkeypatch):
         self.now, self.ends_at, self.is_aborted = 0.0, 100.0, False
-        self.hello, self.is_confidential = SimpleNamespace(broker_version="0.7.0"), True
+        self.is_confidential = True
         self.token = lambda: self.now + 100
         self.busy_until = 0
         self.logins, self.discarded = [], []
@@ -79,20 +79,14 @@ async def test_a_session_survives_if_renewal_works_just_before_its_end(world, ca
     assert world.now > END and not world.is_aborted and len(world.logins) < 25
 
 
-@pytest.mark.parametrize(
-    ("version", "is_confidential", "message"),
-    [("0.6.0", True, "runs FlyQ 0.6.0.* need FlyQ 0.7"), ("0.10.0", False, "needs TLS beyond loopback")],
-)
-async def test_a_token_is_not_sent_to_an_older_broker_or_unencrypted(
-    world, monkeypatch, version, is_confidential, message
-):
+async def test_a_token_is_not_sent_unencrypted(world, monkeypatch):
     async def open_(*_, token, **options):
         assert not token
         return world
 
     monkeypatch.setattr(ClientConnection, "open", open_)
-    world.hello.broker_version, world.is_confidential = version, is_confidential
-    with pytest.raises(AuthenticationFailed, match=message):
+    world.is_confidential = False
+    with pytest.raises(AuthenticationFailed, match="needs TLS beyond loopback"):
         await open_connection(HERE, Login(token="a.b.c"), client_id="", ssl=None, timeout=10)
     assert world.is_aborted and not world.logins
 

@@ -55,6 +55,7 @@ class Bench:
         response = GroupHeartbeatResponse(
             seq=request.seq, leader_epoch=1, epoch=epoch, assigned=list(assigned), session_ms=10_000,
             heartbeat_ms=3_000, error=error.code if error else 0, details=error.details if error else None,
+            progress=ASSIGNED,
         )  # fmt: skip
         self.membership.on_response(request, response)
         return self.take_events()
