@@ -1,8 +1,8 @@
 """Checks the arguments of public calls against their annotations, and converts durations and times.
 
-The checks are lenient, so that existing applications keep working. They accept any number for an int, a pair for a
-`TopicPartition`, any iterable for a sequence, anything with a truth value for a bool, and a falsy value for a parameter
-whose default is falsy. For speed, methods that are called for every record do not use the `checked` decorator.
+The checks are lenient. They accept any number for an int, a pair for a `TopicPartition`, any iterable for a sequence,
+anything with a truth value for a bool, and a falsy value for a parameter whose default is falsy. For speed, methods
+that are called for every record do not use the `checked` decorator.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def check_records(records: object) -> None:
             f"records must be a list of records, not {type(records).__name__}; pass its rows: "
             'to_dict("records") in pandas, to_dicts() in Polars, or to_pylist() in Arrow'
         )
-    # A mapping is probably a mistake, but it causes only a warning, because earlier FlyQ versions accepted it.
+    # A mapping is probably a mistake, but it is an iterable of values, so it causes only a warning.
     if isinstance(records, Mapping):
         log.warning(
             "send_many was given a dict: it sends each dict key as a record's value, and ignores the dict's values; "

@@ -40,6 +40,7 @@ _CHECK_PROCESS = "check the broker's process and log"
 _WARNING_ADVICE = {
     codes.SLOW_LINK: "writes wait for this link: check the latency, loss and bandwidth between the two brokers",
     codes.BACKLOG_GROWING: "raise the work's bandwidth limit, write less, or spread the partitions over more brokers",
+    codes.REMOTE_COMPARISON: "reads are not affected; see the runbook",
 }
 """The problems that a broker reports and that are only warnings."""
 
@@ -144,7 +145,8 @@ def brokers(facts: Facts) -> Iterator[Finding]:
         for code, observation in disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
             yield Finding(ERROR, code, f"broker {described.broker_id}", observation, "see the runbook")
         for code, observation in slow_broker_notices(described, registered, facts.partitions):
-            yield Finding(INFO, code, f"broker {described.broker_id}", observation, "see the runbook")
+            severity = WARNING if code == codes.SLOW_BROKER else INFO  # an operator's demotion is intended
+            yield Finding(severity, code, f"broker {described.broker_id}", observation, "see the runbook")
         if described.suspension and not (described.slow or described.demoted):
             yield Finding(OK, codes.SLOW_BROKER, f"broker {described.broker_id}", suspension_text(described))
     for broker_id, broker in sorted(facts.brokers.items()):
@@ -240,7 +242,7 @@ def _fsync(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerRespons
         yield Finding(WARNING, codes.SLOW_FSYNC, subject, observation, advice)
     elif recent is not None and recent.count >= MIN_RECENT_FLUSHES and recent.p50_us > SLOW_FSYNC_US:
         observation = f"most recent flushes exceed {SLOW_FSYNC_US // 1000} ms (mean {recent.mean_us // 1000} ms)"
-        yield Finding(INFO, codes.SLOW_FSYNC, subject, observation, advice)
+        yield Finding(WARNING, codes.SLOW_FSYNC, subject, observation, advice)
     if _is_still_slow(diagnostics.loop_lag, diagnostics.recent_loop_lag, SLOW_LOOP_US):
         observation = f"event loop lag p99 exceeds {SLOW_LOOP_US // 1000} ms: the broker is short of CPU"
         advice = "reduce other load, or use more brokers or a faster machine"

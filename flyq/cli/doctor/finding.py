@@ -23,6 +23,11 @@ class Finding(NamedTuple):
     advice: str = ""
 
     @property
+    def is_ok(self) -> bool:
+        """Whether the check has passed without advice."""
+        return self.severity == OK
+
+    @property
     def is_problem(self) -> bool:
         """Whether the finding needs an operator's attention."""
         return self.severity in (ERROR, WARNING)
@@ -33,20 +38,9 @@ class Finding(NamedTuple):
             return False
         return self.is_problem or (strict and self.severity == INFO)
 
-    def can_be_ignored(self, strict: bool) -> bool:
-        """Return whether `--ignore` with the finding's code hides it."""
-        return self.fails(strict)
-
     def row(self) -> dict[str, str]:
         texts = {name: mask(text) for name, text in self._asdict().items()}
-        return {**texts, "runbook": "" if self.severity == OK else runbook(self.code)}
-
-
-class SkippedCheck(Finding):
-    """A check that lacks a permission. `--ignore` hides it even as advice, because it was a warning up to 0.10.0."""
-
-    def can_be_ignored(self, strict: bool) -> bool:
-        return True
+        return {**texts, "runbook": "" if self.is_ok else runbook(self.code)}
 
 
 def unknown(code: str, what: str, seen: str, advice: str) -> Finding:

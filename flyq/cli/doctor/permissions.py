@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterator
 
 from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, WARNING, Finding, SkippedCheck
+from flyq.cli.doctor.finding import INFO, WARNING, Finding
 from flyq.model import reasons as codes
 
 _MISSING_ACL = re.compile(r"(?P<principal>\S+) may not (?P<operation>\w+) (?:cluster.*|topic (?P<topic>\S+))")
@@ -27,7 +27,7 @@ def not_permitted(facts: Facts) -> Iterator[Finding]:
         if "cluster" in checks:
             severity = WARNING
             observation += "; so it is unknown whether the cluster is healthy, or survives the loss of a broker"
-        yield SkippedCheck(severity, codes.DIAGNOSTICS_UNAVAILABLE, "permissions", observation, _advice(denial))
+        yield Finding(severity, codes.DIAGNOSTICS_UNAVAILABLE, "permissions", observation, _advice(denial))
     if facts.hidden_topics:
         observation = f"not permitted: {facts.hidden_topics} topic(s) were not checked, for lack of describe on them"
         yield Finding(INFO, codes.DIAGNOSTICS_UNAVAILABLE, "permissions", observation, _OTHER_CREDENTIALS)

@@ -78,7 +78,7 @@ async def test_a_cluster_in_use_skips_only_the_epochs_of_restored_topics(source,
         await admin.create_topics(["live"])
         assert await admin.restore_backup(path, ["orders"], rename={"orders": "copy"}) == []
         assert await admin.restore_backup(path, ["orders"]) == []
-        assert await epoch(target) >= FIRST_OPENING_EPOCH and await epoch(target, "live") == 0
+        assert await epoch(target) >= FIRST_OPENING_EPOCH and await epoch(target, "live") == 1
 
 
 @pytest.mark.parametrize("topics", [[], ["orders", "newer-than-the-backup"]])

@@ -123,8 +123,7 @@ def test_a_fenced_broker_and_its_impact(brokers: AdminBrokers, admin_json: Any, 
 def test_problems_reported_by_a_broker(brokers: AdminBrokers, admin_json: Any) -> None:
     brokers.health[2] = ["the disk is nearly full"]
     [reason] = admin_json("cluster", "health", code=10)["reasons"]
-    # these brokers report no codes, like older ones
-    assert (reason["what"], reason["code"], reason["reason"]) == ("broker 2", "not-told", "the disk is nearly full")
+    assert (reason["what"], reason["code"], reason["reason"]) == ("broker 2", "disk-full", "the disk is nearly full")
     [row] = admin_json("brokers", "describe", 2)["brokers"]
     assert row["reasons"] == ["the disk is nearly full"]
 

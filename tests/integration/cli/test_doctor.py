@@ -144,7 +144,7 @@ def test_an_unknown_code_is_a_warning(flyq: Flyq) -> None:
 
 
 def test_strict_fails_on_advice_that_is_not_ignored(flyq: Flyq) -> None:
-    rows = found_by(flyq, "--ignore", f"{MACHINE},broker-loss", codes=(0,))
+    rows = found_by(flyq, "--ignore", MACHINE, codes=(0,))
     advice = {row["code"] for row in rows if row["severity"] == "info"}
     for ignored, expected in ((advice - {"broker-loss"}, (10, False)), (advice, (0, True))):
         done = flyq("doctor", "--strict", "--ignore", ",".join([MACHINE, *ignored]), "--format", "json")

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from types import SimpleNamespace
 
 import click
 import pytest
 
-from flyq.cli.common import durations
 from flyq.cli.root import root
 
 pytestmark = pytest.mark.slow
@@ -18,8 +16,6 @@ CASES = {
     "admin tokens create nobody --dry-run --expires 3600": ("milliseconds", "3.6s"),
     "admin tokens alter 0123456789abcdef --dry-run --expires 3600": ("milliseconds", "3.6s"),
     "admin groups reset-offsets g t --dry-run --by-duration 120": ("milliseconds", "0.12s"),
-}
-ONLY_ON_A_TERMINAL = {
     "admin topics list --timeout 90000": ("milliseconds", "1m30s"),
     "top --once --interval 200": ("milliseconds", "0.2s"),
     "exporter --topics ( --interval 200": ("milliseconds", "0.2s"),
@@ -39,13 +35,6 @@ def test_only_the_warning_depends_on_the_unit(flyq, command: str, meaning: tuple
     assert "no unit" not in explicit.err and plain.code == explicit.code
 
 
-@pytest.mark.parametrize(("command", "meaning"), ONLY_ON_A_TERMINAL.items())
-def test_a_script_gets_no_warning_if_a_mistake_is_harmless(flyq, monkeypatch, command: str, meaning) -> None:
-    assert "no unit" not in flyq(*command.split()).err
-    monkeypatch.setattr(durations, "sys", SimpleNamespace(stderr=SimpleNamespace(isatty=lambda: True)))
-    test_only_the_warning_depends_on_the_unit(flyq, command, meaning)
-
-
 def duration_options(command: click.Command) -> Iterator[str]:
     yield from (option.opts[-1] for option in command.params if option.metavar == "DURATION")
     if isinstance(command, click.Group):
@@ -55,5 +44,5 @@ def duration_options(command: click.Command) -> Iterator[str]:
 
 
 def test_no_option_is_forgotten() -> None:
-    warning = {command.split()[-2] for command in CASES | ONLY_ON_A_TERMINAL}
+    warning = {command.split()[-2] for command in CASES}
     assert set(duration_options(root)) == warning | REFUSED | OF_WORKERS

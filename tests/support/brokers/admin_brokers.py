@@ -25,13 +25,18 @@ from flyq.broker.transactions.changes import TransactionChanges
 from flyq.broker.transactions.manager import Transactions
 from flyq.broker.transactions.proposer import TransactionProposer
 from flyq.gateway.app import Gateway
+from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker
 from flyq.model.errors import NotAvailable, NotLeader, UnknownBroker
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
+from flyq.model.messages.broker import DescribeBrokerResponse, ReasonInfo
 from flyq.model.messages.cluster import DescribeRaftResponse, VoterInfo
+from flyq.model.request import Reply
 from flyq.net.registry import ConnectionRegistry
 from flyq.security.quotas import Quotas
 from flyq.telemetry.metrics import Metrics
+from flyq.version import __version__
 from tests.support.brokers.contexts import Contexts
 from tests.support.metadata.cluster import MetadataCluster
 
@@ -152,7 +157,8 @@ class AdminBrokers:
         await gateway.listen("127.0.0.1", 0)
         self._gateways[broker] = gateway, registry
         client = BrokerEndpoint("127.0.0.1", gateway.port)
-        self.metadata.do(RegisterBroker(broker, 1, bytes([broker]) * 8, {"client": client}, rack=f"r{broker}"))
+        directory, rack = bytes([broker]) * 8, f"r{broker}"
+        self.metadata.do(RegisterBroker(broker, 1, directory, {"client": client}, rack=rack, level=HIGHEST_LEVEL))
 
     async def _stop(self, broker: int) -> None:
         gateway, registry = self._gateways.pop(broker)
@@ -166,5 +172,11 @@ def make_pipeline(cluster: ClusterContext, logs: LogContext) -> Pipeline:
     auditor = Auditor(cluster.image, lambda event: None, lambda text, principal: None, {})
     proposer = TransactionProposer(lambda command: cluster.consensus.propose(command), cluster.wall_ms)
     transactions = Transactions(proposer, TransactionChanges(), TransactionActivity(lambda: 0.0, lambda: True))
-    services = BrokerServices(cluster, logs, Quotas(), auditor, transactions=transactions)
+
+    async def describe_broker(_: object) -> Reply[DescribeBrokerResponse]:
+        reasons = [ReasonInfo("disk-full", text) for text in logs.health()]
+        wall_ms = SystemClock().wall_ms()
+        return Reply(DescribeBrokerResponse(cluster.broker_id, "c", __version__, wall_ms=wall_ms, reasons=reasons))
+
+    services = BrokerServices(cluster, logs, Quotas(), auditor, None, describe_broker, transactions=transactions)
     return Pipeline(services, cluster, logs.response_size_limit)

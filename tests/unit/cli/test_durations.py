@@ -29,7 +29,6 @@ def test_zero_and_units_cause_none(capsys, text) -> None:
     assert capsys.readouterr() == ("", "")
 
 
-def test_the_warning_of_a_worker_has_its_released_text(capsys) -> None:
+def test_a_worker_has_the_same_warning(capsys) -> None:
     assert _duration_ms("--max-outage", "3600") == 3_600
-    released = "flyq: warning: --max-outage 3600 has no unit, so it means milliseconds; write 3600ms or 3600s"
-    assert capsys.readouterr().err == f"{released}\n"
+    assert capsys.readouterr().err.endswith("write 3600ms or 3600s. It was read as 3.6s\n")

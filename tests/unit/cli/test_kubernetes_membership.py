@@ -54,8 +54,12 @@ async def test_a_removed_id_is_skipped() -> None:
 
 
 async def test_any_other_refusal_is_raised() -> None:
-    with pytest.raises(InvalidRequest, match="AddBroker"):
-        await admit(Admin(), [3, 103])
+    class Full(Admin):
+        async def add_broker(self, broker_id: int) -> bool:
+            raise InvalidRequest("the cluster has reached its broker limit")
+
+    with pytest.raises(InvalidRequest, match="broker limit"):
+        await admit(Full(), [5, 105])
 
 
 async def test_an_unexpected_refusal_to_resume_does_not_count_as_a_removal() -> None:

@@ -384,7 +384,7 @@ def test_a_finding_masks_a_token_that_was_given_as_the_address() -> None:
     assert "sss" not in rows
 
 
-def test_ignore_hides_a_check_that_needs_more_than_describe(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ignore_also_hides_advice(monkeypatch: pytest.MonkeyPatch) -> None:
     async def collect(target: object, metrics: bool) -> Facts:
         return Facts(denied={"User:cron may not read topic orders": ["age of unread records"]}, hidden_topics=1)
 
@@ -393,5 +393,5 @@ def test_ignore_hides_a_check_that_needs_more_than_describe(monkeypatch: pytest.
         return [row["seen"] for row in document["findings"] if row["what"] == "permissions"]
 
     monkeypatch.setattr(command, "collect", collect)
-    _, hidden_topics = denials()
-    assert denials("--ignore=not-told") == [hidden_topics]
+    assert len(denials()) == 2
+    assert denials("--ignore=not-told") == []

@@ -9,8 +9,9 @@ from flyq.broker.monitoring.recent_metrics import RecentHistogram
 from flyq.cli.doctor.brokers import brokers
 from flyq.cli.doctor.cluster import partitions
 from flyq.cli.doctor.facts import BrokerFacts, Facts
-from flyq.model.messages.broker import LatencyInfo
+from flyq.model.messages.broker import LatencyInfo, NoticeInfo
 from flyq.model.messages.cluster import EndpointInfo, FollowerInfo, PartitionDescription, Problem
+from flyq.model.slow_broker import OPERATOR
 from flyq.telemetry.cells import HistogramCell
 from tests.support.cli.doctor import about, at, cluster
 
@@ -26,16 +27,27 @@ def test_recent_flushes_count_however_many_were_fast_before():
         for seconds in durations:
             cell.observe(seconds)
         recent.tick(second)
-    advice, summary = findings(at(1), about(fsync=latency(cell), recent_fsync=latency(recent.read())))
-    assert (advice.severity, advice.code) == ("info", "slow-fsync")
-    assert "fsync p99 500 ms" in summary.seen
+    [advice] = findings(at(1), about(fsync=latency(cell), recent_fsync=latency(recent.read())))
+    assert (advice.severity, advice.code) == ("warning", "slow-fsync")
+    assert "mean 500 ms" in advice.seen
     recent.tick(60)
     assert latency(recent.read()).count == 0
 
 
+def test_a_difference_from_the_remote_store_is_a_warning():
+    notice = NoticeInfo("remote-comparison", "partitions differ from the remote store")
+    [finding] = findings(at(1), about(notices=[notice]))
+    assert (finding.severity, finding.code) == ("warning", "remote-comparison")
+
+
+def test_a_demotion_by_an_operator_is_only_advice():
+    advice, _ = findings(at(1, demoted=OPERATOR), about())
+    assert (advice.severity, advice.code) == ("info", "broker-demoted")
+
+
 def test_a_broker_that_only_the_others_find_slow_is_named_with_the_command_and_the_setting():
     advice, _ = findings(at(1, slow="cpu"), about())
-    assert (advice.severity, advice.code, advice.what) == ("info", "slow-broker", "broker 1")
+    assert (advice.severity, advice.code, advice.what) == ("warning", "slow-broker", "broker 1")
     assert all(text in advice.seen for text in ("its CPU", "flyq admin brokers demote 1", "broker.auto_demote"))
 
 
@@ -82,7 +94,7 @@ def demotion_notice(state, *followers, isr=(1, 2)):
         for n, follower in enumerate(FollowerInfo(3, lag_records=lag, caught_up_ms=ms) for lag, ms in followers)
     ]
     (finding,) = brokers(Facts(0, "", cluster=cluster(at(1), at(2), at(3, **state)), partitions=described))
-    assert finding.severity == "info"
+    assert finding.severity == ("warning" if finding.code == "slow-broker" else "info")
     return finding.seen
 
 
@@ -108,4 +120,4 @@ def test_a_slow_host_is_named():
     pair = [at(number, slow="disk", endpoints={"peer": EndpointInfo("big", number)}) for number in (3, 6)]
     first, second = brokers(Facts(0, "", cluster=cluster(at(1), *pair)))
     assert "broker 6 on the same host (big) is slow too" in first.seen and "auto_demote" not in first.seen
-    assert (first.severity, second.what) == ("info", "broker 6")
+    assert (first.severity, second.what) == ("warning", "broker 6")
