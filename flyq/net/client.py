@@ -95,8 +95,6 @@ class ClientConnection(FrameConnection):
         self._close_error: FlyqError | None = None
         self._sent_acks0_write = False
         self._heartbeat_echoes: dict[int, asyncio.Future[None]] = {}
-        self.throttled_until = 0.0
-        """The event loop time until which a broker up to 0.3.0 wants no requests. Later ones throttle single APIs."""
         self.throttle = ClientThrottle()
         self._probe_timer: asyncio.TimerHandle | None = None
         self.on_refusal: Callable[[FlyqError], None] | None = None
@@ -355,8 +353,6 @@ class ClientConnection(FrameConnection):
     def _on_throttling(self, key: int, throttling: Throttling) -> None:
         now = self._loop.time()
         self.throttle.on_response(key, throttling, now)
-        if throttling.throttle_ms and not throttling.api_throttle_ms:
-            self.throttled_until = max(self.throttled_until, now + throttling.throttle_ms / 1000)
         if throttling.api_throttle_ms > PROBE_SECONDS * 1000 and self._probe_timer is None:
             self._probe_timer = self._loop.call_later(PROBE_SECONDS, self._probe)
 

@@ -145,9 +145,6 @@ DESCRIBE_CLIENT_PROBLEMS = _register(
 VERIFY_REMOTE_LOG = _register(95, "verify_remote_log", rm.VerifyRemoteLogRequest, rm.VerifyRemoteLogResponse)
 GIVE_UP_REMOTE_STORE = _register(96, "give_up_remote_store", rm.GiveUpRemoteStoreRequest, rm.GiveUpRemoteStoreResponse)
 
-FIRST_OPTIONAL_KEY = 30
-"""Every broker supports the APIs with keys below this. Older brokers may lack the others."""
-
 
 def find_api(key: int, version: int) -> Api:
     """Return the API of a request. Raises `UnknownApi` or `UnsupportedVersion`."""

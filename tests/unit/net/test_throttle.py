@@ -118,7 +118,7 @@ async def test_no_throttling_without_a_quota() -> None:
     broker = Broker()
     async with connected(broker) as (client,):
         await produce(client, MIB)
-        assert client.throttled_until == 0 and not client.throttle.until
+        assert not client.throttle.until
 
 
 async def test_connections_of_one_sender_wait_together_and_heartbeats_pass() -> None:
