@@ -44,7 +44,6 @@ NOT_FLYQ = "not-flyq"
 ADVERTISED_UNREACHABLE = "advertised-unreachable"
 CLUSTER_ID = "cluster-id"
 VERSIONS = "versions"
-FEATURE_LEVEL = "feature-level"
 ACCELERATOR = "accelerator"  # whether the optional compiled modules are in use
 CERTIFICATE = "certificate"
 OAUTH_KEYS = "oauth-keys"  # a broker has no keys of an identity provider

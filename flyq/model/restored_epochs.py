@@ -15,11 +15,6 @@ _MS_PER_EPOCH = 5_000
 _MAX_EPOCHS_FOR_TIME = 2**29
 """About 85 years. A clock that is far ahead must leave epochs for later restores."""
 
-PRODUCER_IDS_WARNING = (
-    "producers that have used this cluster since before FlyQ 0.9 can have the same ids as the source's, and records "
-    "can then be dropped as duplicates; restart those producers before the source's reach this cluster"
-)
-
 
 def lowest_safe_epoch(source_epoch: int) -> int:
     """Return an epoch that the source cannot have reached, if its highest known one is `source_epoch`."""
@@ -45,12 +40,3 @@ def comparable_epoch(epoch: int, leader_epoch: int) -> int:
     consumer from the source would otherwise go back to one of those elections.
     """
     return FIRST_OPENING_EPOCH - 1 if epoch < FIRST_OPENING_EPOCH <= leader_epoch else epoch
-
-
-def reuse_warning(topics: list[str]) -> str:
-    """Return the warning for topics that open without new epochs."""
-    others = f" and {len(topics) - 1} more" if len(topics) > 1 else ""
-    return (
-        f"running Kafka consumers can skip records of topic {min(topics)}{others}, because leader epochs are used "
-        "again; restart those consumers"
-    )

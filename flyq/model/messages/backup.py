@@ -144,11 +144,9 @@ class RestoreRisks(Message):
     """Which numbers of its source a restore would use again (M20). That matters only with a Kafka listener.
 
     Attributes:
-        producer_ids: The cluster may have issued ids that do not depend on it.
         offsets: Those of lost records, unless the restore leaves a gap.
     """
 
-    producer_ids: bool = False
     offsets: bool = False
 
 
@@ -293,10 +291,9 @@ class RestoreTopicRequest(Message):
 
 
 class RestoreTopicResponse(Message):
-    """`topic_id` is 0 after a dry run. `reuses_epochs` says that running Kafka consumers can skip records (M20)."""
+    """`topic_id` is 0 after a dry run."""
 
     topic_id: int
-    reuses_epochs: bool = False
 
 
 class StandbyUpdate(Message):

@@ -15,11 +15,6 @@ from flyq.model.inputs.times import format_time_ms
 from flyq.model.security import SecurityView
 from flyq.security.authn.oauth import VerifiedToken
 
-UNRECORDED_DELETION = (
-    "brokers older than FlyQ 0.7 keep the cluster from recording the deletion, so the user's certificates and OAuth "
-    "tokens work again if its name is reused; to prevent that, create and delete the user again after the upgrade"
-)
-
 MAX_TOKENS_DATED_AHEAD = 10_000
 _SYNCHRONIZED_MS = 1000
 """Clocks that differ by less count as equal, because `iat` is usually in whole seconds."""
