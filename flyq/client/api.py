@@ -107,6 +107,8 @@ class Client:
         closing = self._begin_closing()
         with closing_producers(self._final_flushes):
             await self._wait_until_closed(closing)
+        if kind is None:
+            self._raise_unseen_listener_errors()
 
     async def start(self) -> None:
         """Connect to the cluster. `async with` calls this.
@@ -139,6 +141,7 @@ class Client:
 
         Raises:
             DeliveryFailed: Records of a producer with `raise_errors` have failed.
+            ListenerFailed: A rebalance listener has raised, and its consumer has not reported it.
         """
         closing, caller = self._begin_closing(), asyncio.current_task()
         was_cancelled = caller is not None and caller.cancelling()
@@ -156,6 +159,12 @@ class Client:
                 closing.cancel()
                 await wait_until_closed(closing, cluster=self._cluster)
             raise
+        self._raise_unseen_listener_errors()
+
+    def _raise_unseen_listener_errors(self) -> None:
+        for consumer in self._consumers:
+            if isinstance(consumer, GroupConsumer):
+                consumer._raise_unseen_listener_error()
 
     @property
     def _final_flushes(self) -> list[FinalFlush]:
@@ -182,7 +191,8 @@ class Client:
     async def _close(self) -> None:
         try:
             await asyncio.gather(
-                *(consumer.aclose() for consumer in self._consumers), *(worker.aclose() for worker in self._workers)
+                *(consumer._close_without_raising() for consumer in self._consumers),
+                *(worker.aclose() for worker in self._workers),
             )
             await asyncio.gather(*(producer._writer.aclose() for producer in self._producers))
         finally:
@@ -303,7 +313,6 @@ class Client:
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int | timedelta = 1_000,
         listener: Listener | None = None,
-        raise_listener_errors: bool = False,
         auto_offset_reset: AutoOffsetReset | None = None,
         fetch_max_wait_ms: int | timedelta = 500,
         fetch_min_bytes: int = 1,
@@ -330,13 +339,10 @@ class Client:
             max_poll_interval_ms: How long a member may process records before it loses its partitions.
             enable_auto_commit: Commit processed records periodically.
             auto_commit_interval_ms: The interval between automatic commits.
-            listener: A `RebalanceListener`, or an object with some of its methods.
-            raise_listener_errors: Once the listener has raised, deliver no more records and raise `ListenerFailed`.
-                By default, its exception is only logged.
+            listener: A `RebalanceListener`, or an object with some of its methods. Once it has raised, the consumer
+                delivers no more records and raises `ListenerFailed`.
             auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
-                `None` is like `"latest"`, except that a group does not skip records written after it first subscribed:
-                if retention has removed its offset, it continues at the log start. For a group with `pattern` or
-                `wait_for_topics`, `None` means `"earliest"`.
+                The default is `"earliest"` with a `group_id`, and `"latest"` without one.
             fetch_max_wait_ms: How long the broker waits for `fetch_min_bytes`.
             fetch_min_bytes: The amount of data that completes a fetch early.
             fetch_max_bytes: The size limit of a fetch response.
@@ -356,10 +362,10 @@ class Client:
             UsageError: A setting is invalid or requires `group_id`.
             ClientClosed: The client is closed.
         """
-        if auto_offset_reset is None and group_id is not None and (pattern is not None or wait_for_topics):
-            auto_offset_reset = "earliest"  # do not skip the records of a topic created while no member was running
+        if auto_offset_reset is None:
+            auto_offset_reset = "latest" if group_id is None else "earliest"
         settings = ConsumerSettings(
-            auto_offset_reset="latest" if auto_offset_reset is None else auto_offset_reset,
+            auto_offset_reset=auto_offset_reset,
             fetch_max_wait_ms=to_ms(fetch_max_wait_ms),
             fetch_min_bytes=fetch_min_bytes,
             fetch_max_bytes=fetch_max_bytes,
@@ -379,8 +385,6 @@ class Client:
                 max_poll_interval_ms=to_ms(max_poll_interval_ms),
                 enable_auto_commit=enable_auto_commit,
                 auto_commit_interval_ms=to_ms(auto_commit_interval_ms),
-                raise_listener_errors=raise_listener_errors,
-                has_explicit_offset_reset=auto_offset_reset is not None,
             )
         elif group_instance_id is not None or partition_assignment_strategy or listener is not None:
             raise UsageError("group_instance_id, partition_assignment_strategy and listener need a group_id")
@@ -486,9 +490,11 @@ class Client:
         isolation_level: IsolationLevel = "read_committed",
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
-        catch_up: bool = False,
     ) -> AsyncIterator[ConsumerBatch[K, V]]:
         """Read the records that are stored when the iteration starts, and then stop. No group is used.
+
+        If compaction replaces unread records meanwhile, the read continues to their replacements, so that every key
+        appears.
 
         Args:
             *topics: Topic names, or a list of them.
@@ -501,23 +507,20 @@ class Client:
             isolation_level: `"read_uncommitted"` also returns the records of open and aborted transactions.
             key_deserializer: A codec, or a function that converts bytes to a key. It is not called for None.
             value_deserializer: The same for values.
-            catch_up: Also read the records that are written meanwhile, until the reader has caught up. Every key that
-                exists throughout the read of a compacted topic then appears. It cannot be combined with `until`.
 
         Returns:
             An iterator of non-empty batches, in offset order within each partition.
 
         Raises:
             UnknownTopic: A topic does not exist.
-            OffsetOutOfRange: Records were deleted before they could be read.
+            OffsetOutOfRange: Records were deleted before they could be read. That includes compaction, if the read has
+                `until` or cannot keep up with it.
             UndecodableRecord: A deserializer failed. The records before that one have been returned.
-            UsageError: An argument is invalid.
+            UsageError: An argument is invalid, for example a time in seconds.
             FlyqError: A leader stayed unavailable, or as for `Consumer.getmany`.
         """
         names, deserializer = topic_names(topics), RecordDeserializer.of(key_deserializer, value_deserializer)
-        return read_batches(
-            self.consumer, names, partitions, since, until, max_records, isolation_level, deserializer, catch_up
-        )
+        return read_batches(self.consumer, names, partitions, since, until, max_records, isolation_level, deserializer)
 
     @checked
     async def lookup(

@@ -21,8 +21,12 @@ from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get
 from flyq.client.events import log
 from flyq.model.errors import InvalidName, InvalidRecord, UsageError
 from flyq.model.ids import TopicPartition
+from flyq.model.timestamps import seconds_problem
 from flyq.records.builder import check_timestamp
 from flyq.records.scalars import plain_int
+
+_FINER_UNITS = {"microseconds": range(10**15 + 1, 4 * 10**15), "nanoseconds": range(10**18 + 1, 4 * 10**18)}
+"""Plausible times in each unit. They exclude numbers that mean "no limit", such as 10**18 and 2**62."""
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -53,13 +57,25 @@ def to_seconds(duration: T | timedelta) -> T | float:
 
 
 def to_timestamp(name: str, time: T | datetime) -> T | int:
-    """Convert a `datetime` (local time if naive) to epoch milliseconds, and any integer to an `int`."""
+    """Convert a `datetime` (local time if naive) to epoch milliseconds, and any integer to an `int`.
+
+    Raises `UsageError` for an integer that is evidently in another unit.
+    """
     if not isinstance(time, datetime):
-        return cast("T | int", plain_int(time))
+        value = plain_int(time)
+        if type(value) is int and (unit := _other_unit(value)) is not None:
+            raise UsageError(f"{name}={value} is in {unit}; pass milliseconds since 1970, or a datetime")
+        return cast("T | int", value)
     try:
         return check_timestamp(time)
     except InvalidRecord:
         raise UsageError(f"{name} must be a time from 1970 on, not {time!r}") from None
+
+
+def _other_unit(timestamp: int) -> str | None:
+    if seconds_problem(timestamp) is not None:
+        return "seconds"
+    return next((unit for unit, plausible in _FINER_UNITS.items() if timestamp in plausible), None)
 
 
 def topic_names(topics: Iterable[str | Iterable[str]]) -> tuple[str, ...]:

@@ -12,8 +12,8 @@ from flyq.model.ids import TopicPartition
 class RebalanceListener:
     """Callbacks for assignment changes. Pass an instance to `client.consumer(..., listener=...)`.
 
-    Methods may be plain or coroutine functions. They are called one at a time. Their exceptions are only logged,
-    unless you also pass `raise_listener_errors=True`.
+    Methods may be plain or coroutine functions. They are called one at a time. Once one has raised, the consumer
+    delivers no more records and raises `ListenerFailed`.
     """
 
     def on_partitions_assigned(self, partitions: list[TopicPartition]) -> Any:

@@ -222,7 +222,6 @@ class ConsumerOptions(TypedDict, total=False):
     enable_auto_commit: bool
     auto_commit_interval_ms: int | timedelta
     listener: Listener | None
-    raise_listener_errors: bool
     auto_offset_reset: AutoOffsetReset | None
     fetch_max_wait_ms: int | timedelta
     fetch_min_bytes: int

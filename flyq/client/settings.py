@@ -202,9 +202,6 @@ class GroupSettings(msgspec.Struct, frozen=True, kw_only=True):
     max_poll_interval_ms: int = 300_000
     enable_auto_commit: bool = True
     auto_commit_interval_ms: int = 1_000
-    raise_listener_errors: bool = False
-    has_explicit_offset_reset: bool = False
-    """Whether the application passed `auto_offset_reset` explicitly, instead of relying on the default."""
 
     def __post_init__(self) -> None:
         for name, value, max_length in (("group_id", self.group_id, MAX_GROUP_ID),

@@ -122,11 +122,13 @@ class Client:
 
         Raises:
             DeliveryFailed: Records of a producer with `raise_errors` have failed.
+            ListenerFailed: A rebalance listener has raised, and its consumer has not reported it.
         """
         self._closed = True
         if (connection := self._connections.get(running())) is not None:
             with closing_producers(connection.final_flushes):
                 connection.close_part(connection.finish)
+            connection.inner._raise_unseen_listener_errors()
 
     @property
     def admin(self) -> Admin:
@@ -178,7 +180,6 @@ class Client:
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int | timedelta = 1_000,
         listener: Listener | None = None,
-        raise_listener_errors: bool = False,
         auto_offset_reset: AutoOffsetReset | None = None,
         fetch_max_wait_ms: int | timedelta = 500,
         fetch_min_bytes: int = 1,
@@ -232,7 +233,6 @@ class Client:
         isolation_level: IsolationLevel = "read_committed",
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
-        catch_up: bool = False,
     ) -> Iterator[ConsumerBatch[K, V]]:
         partitions = list(partitions or ())
         options, connection = arguments(locals(), "topics"), self._ensure_connected()

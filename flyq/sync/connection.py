@@ -168,9 +168,17 @@ class Connection:
         in_groups = (each for each in self.inner._consumers if isinstance(each, GroupConsumer))
         return [*self.inner._workers, *(each for each in in_groups if each._runner is not None)]
 
+    async def _stop_handlers(self) -> None:
+        await asyncio.gather(
+            *(
+                each._close_without_raising() if isinstance(each, GroupConsumer) else each.aclose()
+                for each in self._with_handlers()
+            )
+        )
+
     async def flush_at_exit(self) -> None:
         """Stop the handlers and flush. If that times out, `finish` does not wait for the records as long again."""
-        await asyncio.gather(*(each.aclose() for each in self._with_handlers()))
+        await self._stop_handlers()
         await asyncio.gather(*(self._flush_at_exit(inbox) for inbox in self.inboxes if not inbox.closed))
 
     async def _flush_at_exit(self, inbox: Inbox) -> None:
@@ -194,7 +202,7 @@ class Connection:
     async def _close(self) -> None:
         try:
             # Running handlers may still send records. Other consumers close last, to commit after the flush.
-            await asyncio.gather(*(each.aclose() for each in self._with_handlers()))
+            await self._stop_handlers()
             await asyncio.gather(*(inbox.finish() for inbox in self.inboxes))
             # Not `aclose`, which would raise the producers' failures here instead of in the application's thread.
             await self.inner._wait_until_closed(self.inner._begin_closing())

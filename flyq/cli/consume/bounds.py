@@ -24,7 +24,7 @@ async def find_bounds(
         _check_offset(spec.value, low, high, until_end=until_end)
     at_time: _Offsets = {}
     if spec.kind is From.TIME:
-        found = await consumer.offsets_for_times(dict.fromkeys(tps, spec.value))
+        found = await consumer._offsets_for_times(dict.fromkeys(tps, spec.value))
         at_time = {tp: record.offset for tp, record in found.items() if record is not None}
     starts = {tp: start_offset(spec, low[tp], high[tp], at_time.get(tp)) for tp in tps}
     if spec.kind is From.LAST:
@@ -33,7 +33,7 @@ async def find_bounds(
                 starts[tp], high[tp] = await _last_records(consumer, tp, spec.value, low[tp], high[tp])
     stops = dict(high) if until_end else {}
     if spec.until_ms is not None:
-        found = await consumer.offsets_for_times(dict.fromkeys(tps, spec.until_ms))
+        found = await consumer._offsets_for_times(dict.fromkeys(tps, spec.until_ms))
         stops = {tp: record.offset if record is not None else high[tp] for tp, record in found.items()}
     return starts, stops
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     MeasureLag = Callable[[Mapping[TopicPartition, int]], Awaitable[Mapping[TopicPartition, OffsetLag | FlyqError]]]
 
-_RESET: dict[From, AutoOffsetReset | None] = {From.STORED: None, From.START: "earliest", From.END: "latest"}
+_RESET: dict[From, AutoOffsetReset] = {From.STORED: "earliest", From.START: "earliest", From.END: "latest"}
 
 
 def check_spec(spec: OffsetSpec) -> None:
@@ -47,7 +47,7 @@ def group_consumer(
 ) -> Consumer:
     """Create a consumer that subscribes to the topics of `tps` or, with `manual_assignment`, is assigned `tps`."""
     topics = [] if manual_assignment else list(dict.fromkeys(tp.topic for tp in tps))
-    consumer = client.consumer(
+    return client.consumer(
         *topics,
         partitions=tps if manual_assignment else (),
         group_id=group,
@@ -56,9 +56,6 @@ def group_consumer(
         auto_offset_reset=_RESET[spec.kind],
         isolation_level=isolation_level,
     )
-    # A group consumer normally commits the positions at which it starts. --no-commit must prevent that too.
-    consumer.stores_start_offsets = commit
-    return consumer
 
 
 @asynccontextmanager

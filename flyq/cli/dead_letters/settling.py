@@ -86,10 +86,7 @@ class Settler:
 
     async def _run(self, plans: Sequence[PartitionPlan]) -> None:
         client, tps = self._client, [plan.tp for plan in plans]
-        committer = client.consumer(
-            partitions=tps, group_id=DEAD_LETTER_GROUP, enable_auto_commit=False, auto_offset_reset="earliest"
-        )
-        committer.stores_start_offsets = False
+        committer = client.consumer(partitions=tps, group_id=DEAD_LETTER_GROUP, enable_auto_commit=False)
         async with client.producer(transactional_id=f"{DEAD_LETTER_GROUP.decode()}.{self._topic}") as producer:
             async with producer.transaction():
                 pass  # fences the earlier commands

@@ -118,7 +118,7 @@ class BoundedRead:
         return bool(moved)
 
     def _on_gap(self, tp: TopicPartition) -> None:
-        """Subclass hook: the position has passed offsets without records. It may raise the stop offset."""
+        """Subclass hook: the position has passed offsets without records."""
 
     async def _check_leaders(self) -> None:
         """Raise unless the leaders still have the records. A quota can delay a fetch for longer than any timeout."""
@@ -143,7 +143,7 @@ async def read_to_end(
     if times.since is None:
         starts = await consumer.beginning_offsets(tps)
     else:
-        found = await consumer.offsets_for_times(dict.fromkeys(tps, times.since))
+        found = await consumer._offsets_for_times(dict.fromkeys(tps, times.since))
         starts = {tp: stops[tp] if first is None else first.offset for tp, first in found.items()}
     # Timestamps need not be ordered, so `until` gives no stop offset.
     return new_read(

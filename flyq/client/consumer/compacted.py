@@ -15,7 +15,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.bounded import BoundedRead
 from flyq.client.consumer.fetch_state import PartitionState
 from flyq.client.records import ConsumerRecord
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, OffsetOutOfRange
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages.compaction import CompactionInfo, DescribeCompactionRequest, DescribeCompactionResponse
@@ -23,77 +23,74 @@ from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
 
 _DESCRIBE_SECONDS = 3.0
+_RECHECK_SECONDS = 0.2
+_MAX_EXTENSIONS = 10
+"""Bounds a read that compaction keeps overtaking, because the producers are faster than the reader."""
+
+_Replicas = dict[TopicPartition, list[CompactionInfo | None]]
 
 
-class CatchUpRead(BoundedRead):
-    """Reads to the stop offsets, and then to the end offsets of that time. In that second part, a gap moves the stop.
+class CompleteRead(BoundedRead):
+    """Returns every key: where compaction has passed a stop offset, the read continues to the replacing records.
 
-    The read thus ends even if producers are faster, unless it keeps finding gaps.
+    It raises `OffsetOutOfRange` instead if it has an end time, which would omit those records, or if compaction keeps
+    overtaking it.
     """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._is_catching_up = False
-        self._fully_fetched: dict[TopicPartition, int] = {}
-        """The partitions that are buffered up to their stop offset, each with the generation of that buffer."""
+        self._extensions_left = _MAX_EXTENSIONS if self._times.until is None else 0
+        self._suspects: dict[TopicPartition, int] = {}
+        """The partitions that had a gap after their log had grown, each with its end offset at the last gap."""
 
     @property
     def is_done(self) -> bool:
-        return self._is_catching_up and not self.positions
+        return not self.positions and not self._suspects
 
     async def poll(self, max_records: int | None = None) -> list[ConsumerRecord]:
         if self.positions:
             return await super().poll(max_records)
-        starts = {tp: max(self._starts[tp], stop) for tp, stop in self._stops.items()}
-        ends = await self._consumer.end_offsets(list(starts))
-        # If a log has become shorter, the read must fail instead of ending there.
-        self._begin(starts, {tp: max(end, self._consumer.high_watermark(tp)) for tp, end in ends.items()})
-        self._is_catching_up = True
+        # An extension is harmless, so only an error is worth waiting for certainty.
+        replicas = await (self._describe_suspects() if self._extensions_left else self._describe_when_settled())
+        affected = sorted(tp for tp, infos in replicas.items() if may_be_compacted_past(self._stops[tp], infos))
+        if affected and not self._extensions_left:
+            raise self._missing_keys(affected)
+        self._extensions_left -= 1
+        self._begin({tp: self._stops[tp] for tp in affected}, {tp: self._suspects[tp] for tp in affected})
+        self._suspects.clear()
         return []
 
     def _on_gap(self, tp: TopicPartition) -> None:
-        state = self._consumer._state(tp)
-        if self._is_catching_up and self._fully_fetched.get(tp) != state.generation:
-            self._stops[tp] = max(self._stops[tp], state.high_watermark)
-            if state.fetch_from >= self._stops[tp]:
-                self._fully_fetched[tp] = state.generation
+        if (end := self._consumer.high_watermark(tp)) > self._stops[tp]:
+            self._suspects[tp] = end
 
+    def _missing_keys(self, affected: list[TopicPartition]) -> OffsetOutOfRange:
+        others = f" (and in {len(affected) - 1} more partitions)" if affected[1:] else ""
+        remedy = "read without an end time" if self._times.until is not None else "read faster than the producers write"
+        return OffsetOutOfRange(
+            f"keys may be missing in {affected[0]}{others}, because compaction replaces unread records with ones "
+            f"written after the read began. To get every key, {remedy}, or raise the topic's min.compaction.lag.ms"
+        )
 
-class CheckedRead(BoundedRead):
-    """Warns at its end if keys may be missing. The warning recommends `catch_up_option`."""
+    async def _describe_when_settled(self) -> _Replicas:
+        """Wait up to `request_timeout_ms` for running passes to end and for every replica to respond."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._consumer._cluster.settings.request_timeout_ms / 1000
+        while True:
+            replicas = await self._describe_suspects()
+            suspected = [infos for tp, infos in replicas.items() if may_be_compacted_past(self._stops[tp], infos)]
+            is_settled = all(info is not None and info.state != "running" for infos in suspected for info in infos)
+            if is_settled or loop.time() >= deadline:
+                return replicas
+            await asyncio.sleep(_RECHECK_SECONDS)
 
-    def __init__(self, *args: Any, catch_up_option: str, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        self._catch_up_option = catch_up_option
-        self._suspects: dict[TopicPartition, PartitionState] = {}
-        """The partitions that had a gap after their log had grown."""
-
-    async def poll(self, max_records: int | None = None) -> list[ConsumerRecord]:
-        records = await super().poll(max_records)
-        if self.is_done and self._suspects and (affected := await self._compacted_past_stops()):
-            others = f" (and in {len(affected) - 1} more partitions)" if affected[1:] else ""
-            self._warn(
-                f"keys may be missing in {affected[0]}{others}: compaction may have replaced unread records with ones "
-                f"written after the read began; to get every key, use {self._catch_up_option}"
-                + ("" if self._times.until is None else " and no end time")
-            )
-        return records
-
-    def _on_gap(self, tp: TopicPartition) -> None:
-        if (state := self._consumer._state(tp)).high_watermark > self._stops[tp]:
-            self._suspects[tp] = state
-
-    async def _compacted_past_stops(self) -> list[TopicPartition]:
+    async def _describe_suspects(self) -> _Replicas:
         """Ask each broker that has served a suspect, because replicas are compacted independently."""
-        states, cluster = self._suspects.values(), self._consumer._cluster
+        states, cluster = [self._consumer._state(tp) for tp in self._suspects], self._consumer._cluster
         brokers = list({broker for state in states for broker in state.served_by})
         requests = [_describe(cluster, broker, [s for s in states if broker in s.served_by]) for broker in brokers]
         infos = dict(zip(brokers, await asyncio.gather(*requests), strict=True))
-        return sorted(
-            state.tp
-            for state in states
-            if may_be_compacted_past(self._stops[state.tp], [infos[broker].get(state.tp) for broker in state.served_by])
-        )
+        return {state.tp: [infos[broker].get(state.tp) for broker in state.served_by] for state in states}
 
 
 def may_be_compacted_past(offset: int, replicas: list[CompactionInfo | None]) -> bool:
@@ -110,7 +107,7 @@ def may_be_compacted_past(offset: int, replicas: list[CompactionInfo | None]) ->
 async def _describe(
     cluster: Cluster, broker: int, states: list[PartitionState]
 ) -> dict[TopicPartition, CompactionInfo]:
-    """Describe the broker's replicas, omitting any that fail: the read itself has succeeded."""
+    """Describe the broker's replicas, omitting any that fail."""
     infos: dict[TopicPartition, CompactionInfo] = {}
     with suppress(FlyqError, TimeoutError):
         async with asyncio.timeout(cluster.link_wait(_DESCRIBE_SECONDS)):

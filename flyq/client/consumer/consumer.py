@@ -145,6 +145,9 @@ class Consumer(Generic[K, V]):
     ) -> None:
         await self.aclose()
 
+    async def _close_without_raising(self) -> None:
+        await self.aclose()
+
     async def start(self) -> None:
         """Resolve the starting offsets and begin prefetching. Entering the context manager calls this.
 
@@ -304,7 +307,7 @@ class Consumer(Generic[K, V]):
             *partitions: The default is all assigned partitions.
 
         Raises:
-            UsageError: A partition is not assigned, or the timestamp is not a non-negative integer.
+            UsageError: A partition is not assigned, or the timestamp is not a non-negative integer of milliseconds.
             RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
         """
         timestamp_ms = to_timestamp("timestamp_ms", timestamp_ms)
@@ -441,10 +444,14 @@ class Consumer(Generic[K, V]):
             For each partition, the first record at or after the timestamp, or None if there is none.
 
         Raises:
-            UsageError: A timestamp is not a non-negative integer.
+            UsageError: A timestamp is not a non-negative integer, or is evidently not in milliseconds.
             FlyqError: A topic or partition does not exist, or its leader did not respond in time.
         """
-        timestamps = {tp: to_timestamp("times", timestamp) for tp, timestamp in times.items()}
+        return await self._offsets_for_times({tp: to_timestamp("times", time) for tp, time in times.items()})
+
+    async def _offsets_for_times(
+        self, timestamps: Mapping[TopicPartition, int]
+    ) -> dict[TopicPartition, OffsetAndTimestamp | None]:
         if any(type(timestamp) is not int or timestamp < 0 for timestamp in timestamps.values()):
             raise UsageError("timestamps must be non-negative integers (milliseconds since 1970)")
         found = await list_offsets(self._cluster, timestamps, read_uncommitted=self.settings.read_uncommitted)
@@ -575,7 +582,7 @@ class Consumer(Generic[K, V]):
         Raises:
             CorruptBatch: The next batch is corrupt. See `skip_corrupt`.
             UndecodableRecord: A deserializer failed on the next record. See `skip_corrupt`.
-            ListenerFailed: The rebalance listener has raised, and `raise_listener_errors` is set.
+            ListenerFailed: The rebalance listener has raised.
             OffsetOutOfRange: The position is not in the log and `auto_offset_reset` is `"none"`.
             UsageError: An argument is out of range, or another call is already waiting for records.
             FlyqError: Any other error that cannot be retried, such as `UnknownTopic`.

@@ -40,8 +40,6 @@ class PositionResolver:
         the partitions of a deleted topic and treats a recreated topic as a new one."""
         self.unassigns_deleted_topics = False
         """Whether the partitions of a deleted topic are unassigned, instead of raising an error."""
-        self.resumes_at_log_start = False
-        """Whether a position below the log start offset is reset to the log start, even with the `latest` policy."""
         self.on_recreated: Callable[[PartitionState], None] = lambda state: None
         self.state = state
         self._cluster = cluster
@@ -111,8 +109,7 @@ class PositionResolver:
             return True
         if self._reset_policy is None or not isinstance(state.error, OffsetOutOfRange):
             return False
-        to_start = self.resumes_at_log_start and state.fetch_from < state.error.details.get("start", 0)
-        self.reset(state, Reset(AT_EARLIEST) if to_start else self._reset_policy, state.error.message)
+        self.reset(state, self._reset_policy, state.error.message)
         return True
 
     def flag_missing_positions(self) -> bool:

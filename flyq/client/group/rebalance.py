@@ -70,7 +70,7 @@ class Rebalance:
         self.auto_commits = group.enable_auto_commit
         self.fatal_error: FlyqError | None = None
         self.listener_error: ListenerFailed | None = None
-        """The listener's first failure, if the application wants it raised. Every later read raises it."""
+        """The listener's first failure. Every later read raises it."""
         self.joined = False
         self.left = asyncio.Event()
         self._progress = ASSIGNING
@@ -88,6 +88,8 @@ class Rebalance:
         self._listener_lock = asyncio.Lock()
         self._unprepared: set[AssignedPartition] = set()
         """Partitions whose `on_partitions_assigned` failed. The listener has no state of theirs to save or discard."""
+        self._unsaved: set[AssignedPartition] = set()
+        """Partitions whose `on_partitions_revoked` failed. Their results may be unsaved, so they get no last commit."""
         self._change_event = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -361,7 +363,7 @@ class Rebalance:
         offsets_to_commit = {
             owned: offset
             for owned, offset in self._assignments.offsets_to_commit().items()
-            if chosen is None or owned in chosen
+            if (chosen is None or owned in chosen) and owned not in self._unsaved
         }
         if offsets_to_commit:
             self.report_commit_failures(await self._committer.commit(offsets_to_commit))
@@ -393,12 +395,11 @@ class Rebalance:
                     await listeners.call(self._listener, name, partitions)
             except Exception as error:
                 message = f"the rebalance listener's {name} failed"
-                if not self._group.raise_listener_errors:
-                    log.exception("%s, but the consumer continues; pass raise_listener_errors=True to stop it", message)
-                    return
                 log.exception("%s, so the consumer delivers no more records", message)  # no read may follow
                 if name == "on_partitions_assigned":
                     self._unprepared.update(assignments)
+                elif name == "on_partitions_revoked":
+                    self._unsaved.update(assignments)
                 details = {"method": name, "partitions": list(map(str, sorted(partitions)))}
                 self._stop_delivering(ListenerFailed(f"{message}: {error!r}", details), error)
 

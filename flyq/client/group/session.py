@@ -68,14 +68,9 @@ class GroupSession:
         """Whether the outcome of a transaction with this consumer's offsets can no longer be learned."""
         self.group_id = group.group_id
         self.auto_commits = group.enable_auto_commit
-        # Unless the application chose `auto_offset_reset`, a position below the log start moves to the log start.
-        fetcher.resolver.resumes_at_log_start = not group.has_explicit_offset_reset
         # Start offsets record where a group with "latest" began, so that a crash before the first commit skips nothing.
-        # They are not stored if the application explicitly chose "latest" and disabled auto-commit, because such an
-        # application wants to begin at the log end on every start.
-        self.should_store_start_offsets = settings.auto_offset_reset == "latest" and (
-            group.enable_auto_commit or not group.has_explicit_offset_reset
-        )
+        # Without auto-commit they are not stored, because the application may want the log end on every start.
+        self.should_store_start_offsets = settings.auto_offset_reset == "latest" and group.enable_auto_commit
         self._fallback_starts: dict[PartitionKey, Reset | int] = {}
         """Partitions whose start offset could not be stored, each with a timestamp or offset to start reading from."""
         self._starts_to_retry: dict[TopicPartition, PartitionKey] = {}

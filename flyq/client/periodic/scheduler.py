@@ -92,7 +92,6 @@ class Scheduler:
         group = GroupSettings(group_id=self._name.encode(), max_poll_interval_ms=_BLOCKED_MS, enable_auto_commit=False)
         member: GroupConsumer
         member = GroupConsumer(self._cluster, ConsumerSettings(), [self._name], (), group, self._heartbeats)
-        member.stores_start_offsets = False  # an offset would show as lag
         async with member:
             compare_at = _clock.monotonic() + _FIRST_COMPARE_SECONDS
             while True:

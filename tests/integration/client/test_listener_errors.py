@@ -1,4 +1,4 @@
-"""A rebalance listener that raises, with and without `raise_listener_errors`."""
+"""A rebalance listener that raises."""
 
 import asyncio
 import itertools
@@ -12,7 +12,7 @@ from flyq.testing import FlyqBroker
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.waiting import until
 
-STRICT = {"auto_offset_reset": "earliest", "auto_commit_interval_ms": 10, "raise_listener_errors": True}
+EAGER = {"auto_commit_interval_ms": 10}
 _numbers = itertools.count()
 
 
@@ -53,10 +53,30 @@ async def committed(client, group):
     return {tp.topic: each.offset for tp, each in (await client.admin.group_offsets(group)).items() if each.offset}
 
 
-async def test_by_default_the_failure_is_logged_with_the_option(client, group, caplog):
-    async with client.consumer("a", group_id=group, auto_offset_reset="earliest", listener=FailsFor("a")) as consumer:
-        assert (await consumer.getone()).offset == 0
-    assert "raise_listener_errors=True" in caplog.text and "no state" in caplog.text
+class CannotSave:
+    def on_partitions_revoked(self, partitions):
+        raise OSError("no space")
+
+
+@pytest.mark.parametrize("closes", ["consumer", "client"])
+async def test_closing_raises_a_failed_revocation_once_and_commits_nothing(broker, client, group, closes):
+    async with flyq.connect(broker.bootstrap_servers) as own:
+        consumer = own.consumer("a", group_id=group, listener=CannotSave(), auto_commit_interval_ms=3_600_000)
+        await consumer.start()
+        assert [(await consumer.getone()).offset for _ in range(2)] == [0, 1]
+        with pytest.raises(ListenerFailed, match="no space"):
+            await (consumer if closes == "consumer" else own).aclose()
+    assert not await committed(client, group)
+
+
+@pytest.mark.parametrize("closes", ["block", "consumer", "client"])
+def test_blocking_closing_raises_a_failed_revocation(broker, group, closes):
+    with flyq.sync.connect(broker.bootstrap_servers) as client, flyq.sync.timeout(HANG_SECONDS):
+        consumer = client.consumer("a", group_id=group, listener=CannotSave())
+        with pytest.raises(ListenerFailed, match="no space"), consumer:
+            consumer.getone()
+            if closes != "block":
+                (consumer if closes == "consumer" else client).close()
 
 
 READS = {
@@ -70,7 +90,10 @@ READS = {
 @pytest.mark.parametrize("read", READS)
 async def test_every_read_raises(client, group, read):
     listener = FailsFor("a")
-    async with asyncio.timeout(HANG_SECONDS), client.consumer("a", group_id=group, listener=listener, **STRICT) as each:
+    async with (
+        asyncio.timeout(HANG_SECONDS),
+        client.consumer("a", group_id=group, listener=listener, **EAGER) as each,
+    ):
         for _ in range(2):
             with pytest.raises(ListenerFailed, match="no state") as raised:
                 await READS[read](each)
@@ -83,7 +106,10 @@ async def test_every_read_raises(client, group, read):
 def test_every_blocking_read_raises(broker, group, read):
     reads = READS | {"iteration": lambda each: next(iter(each)), "batches": lambda each: next(each.batches())}
     with flyq.sync.connect(broker.bootstrap_servers) as client, flyq.sync.timeout(HANG_SECONDS):
-        with pytest.raises(ListenerFailed), client.consumer("a", group_id=group, listener=FailsFor("a"), **STRICT) as c:
+        with (
+            pytest.raises(ListenerFailed),
+            client.consumer("a", group_id=group, listener=FailsFor("a"), **EAGER) as c,
+        ):
             reads[read](c)
         assert not any(each.offset for each in client.admin.group_offsets(group).values())
 
@@ -97,7 +123,7 @@ async def test_a_seek_is_committed_only_if_the_listener_succeeds(client, group, 
             if fails:
                 raise OSError
 
-    async with client.consumer("a", group_id=group, listener=Seeks(), **STRICT) as consumer:
+    async with client.consumer("a", group_id=group, listener=Seeks(), **EAGER) as consumer:
         [read] = await asyncio.gather(consumer.getone(), return_exceptions=True)
         await consumer.aclose()
     assert isinstance(read, ListenerFailed) == fails
@@ -107,7 +133,7 @@ async def test_a_seek_is_committed_only_if_the_listener_succeeds(client, group, 
 async def test_a_later_failure_ends_an_iteration_and_keeps_its_progress(client, group, caplog):
     listener, seen = FailsFor("b"), []
     with pytest.raises(ListenerFailed):
-        async with client.consumer("a", group_id=group, listener=listener, **STRICT) as consumer:
+        async with client.consumer("a", group_id=group, listener=listener, **EAGER) as consumer:
             async for record in consumer:
                 seen.append(record.offset)
                 await consumer.subscribe("a", "b")
@@ -117,11 +143,7 @@ async def test_a_later_failure_ends_an_iteration_and_keeps_its_progress(client, 
 
 
 async def test_a_failed_revocation_wakes_a_waiting_read(client, group):
-    class CannotSave:
-        def on_partitions_revoked(self, partitions):
-            raise OSError
-
-    options = STRICT | {"auto_offset_reset": "latest"}
+    options = EAGER | {"auto_offset_reset": "latest"}
     async with client.consumer("a", "b", group_id=group, listener=CannotSave(), **options) as consumer:
         await consumer.subscribe("b")
         with pytest.raises(ListenerFailed, match="on_partitions_revoked"):

@@ -125,24 +125,22 @@ def test_times_are_a_filter_that_precedes_deserializing(client, reader):
     assert list(reader.read("t", since=9001)) == list(reader.read("t", until=0)) == []
 
 
-def test_a_time_in_another_unit_warns(reader, caplog):
-    for time in (0, 9000, 1714564800000, 253402300799999, 2**53, 10**18, 2**62, datetime(1970, 1, 20, tzinfo=UTC)):
+def test_a_time_in_another_unit_is_refused(reader):
+    for time in (0, 9000, 1714564800000, 253402300799999, 2**53, 10**18, 2**62, datetime(1970, 1, 20, 1, tzinfo=UTC)):
         list(reader.read("t", since=time, until=time))
-    assert not caplog.messages
-    for name, scale, unit in (("since", 1, "seconds"), ("until", 10**6, "micro"), ("since", 10**9, "nano")):
-        list(reader.read("t", **{name: 1714564800 * scale}))
-        assert f"{name}={1714564800 * scale} looks like {unit}" in caplog.messages[-1]
+    for name, scale, unit in (("until", 1, "seconds"), ("until", 10**6, "micro"), ("since", 10**9, "nano")):
+        with pytest.raises(e.UsageError, match=f"{name}={1714564800 * scale} is in {unit}"):
+            list(reader.read("t", **{name: 1714564800 * scale}))
 
 
-def test_catching_up_reads_later_writes_and_ends_despite_a_faster_producer(client, reader):
-    assert list(reader.read("t", catch_up=True)) == []
-    write(client, [b"old"] * 2)
-    found = []
-    for batch in reader.read("t", max_records=1, catch_up=True):
-        found += values([batch])
-        write(client, [b"new"])
-        write(client, [b"new"], 1)
-    assert found == [b"old"] * 2 + [b"new"] * 4
+def test_seeks_and_lookups_refuse_a_time_in_seconds(client):
+    tp = TopicPartition("t", 0)
+    with client.consumer(partitions=[tp]) as consumer:
+        for call in (consumer.offsets_for_times, client.admin.list_offsets):
+            with pytest.raises(e.UsageError, match="is in seconds"):
+                call({tp: 1714564800})
+        with pytest.raises(e.UsageError, match="is in seconds"):
+            consumer.seek_to_time(1714564800)
 
 
 def test_transactions(client, reader, caplog):
@@ -228,7 +226,6 @@ def test_invalid_arguments(reader):
         (["t"], {"since": -1}, "since must be"),
         (["t"], {"until": ""}, "until must be"),
         (["t"], {"until": date(2024, 5, 1)}, "until must be"),
-        (["t"], {"until": 1, "catch_up": True}, "catch_up"),
         (["t"], {"max_records": 0}, "max_records"),
         (["t"], {"isolation_level": "dirty"}, "isolation_level"),
     ):

@@ -3,7 +3,9 @@
 import pytest
 
 import flyq
+from flyq.client.consumer import compacted
 from flyq.client.consumer.compacted import may_be_compacted_past
+from flyq.errors import OffsetOutOfRange
 from flyq.model.messages.compaction import CompactionInfo
 from tests.support import commands
 from tests.support.timeouts import HANG_SECONDS
@@ -22,7 +24,7 @@ def client(flyq_broker):
 
 
 def write(client, keys, value=VALUE):
-    with client.producer(raise_errors=True) as producer:
+    with client.producer() as producer:
         producer.send_many("t", [(key, value) for key in keys])
 
 
@@ -38,29 +40,41 @@ def records(client, **options):
 
 
 @pytest.mark.slow
-def test_missing_keys_warn(client, caplog):
-    read = records(client)
+def test_a_read_with_an_end_time_raises_for_missing_keys(client):
+    read, keys = records(client, until=2**53), []
     next(read)
     replace(client, KEYS[-3:])
-    assert [record.key for record in read] == KEYS[1:-3]
-    [warning] = caplog.messages
-    assert "keys may be missing in t-0" in warning and "catch_up=True" in warning
+    with pytest.raises(OffsetOutOfRange, match=r"keys may be missing in t-0.*without an end time"):
+        keys.extend(record.key for record in read)
+    assert keys == KEYS[1:-3]
 
 
 @pytest.mark.slow
-def test_earlier_compaction_and_later_writes_do_not_warn(client, caplog):
+def test_a_read_that_compaction_keeps_overtaking_raises(client, monkeypatch):
+    monkeypatch.setattr(compacted, "_MAX_EXTENSIONS", 1)
+    rounds = 0
+    with pytest.raises(OffsetOutOfRange, match=r"keys may be missing in t-0.*read faster"):
+        for record in records(client):
+            if rounds == 0 or (rounds == 1 and record.offset >= len(KEYS)):
+                replace(client, KEYS[-3:] if rounds else KEYS)
+                rounds += 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("until", [None, 2**53])
+def test_earlier_compaction_and_later_writes_neither_extend_nor_fail_a_read(client, caplog, until):
     replace(client, KEYS[-3:])
-    read = records(client)
+    read = records(client, until=until)
     first = next(read)
     write(client, KEYS, b"small")
-    assert {record.key for record in (first, *read)} == set(KEYS)
+    assert {(record.key, len(record.value)) for record in (first, *read)} == {(key, len(VALUE)) for key in KEYS}
     assert not caplog.messages
 
 
 @pytest.mark.slow
-def test_catching_up_finds_a_key_that_is_replaced_again(client, caplog):
+def test_a_read_finds_a_key_that_is_replaced_again(client, caplog):
     found, rounds = [], 0
-    for record in records(client, catch_up=True):
+    for record in records(client):
         found.append((record.offset, record.key))
         if rounds == 0 or (rounds == 1 and record.offset >= len(KEYS)):
             replace(client, KEYS[-3:] if rounds else KEYS)
@@ -70,7 +84,7 @@ def test_catching_up_finds_a_key_that_is_replaced_again(client, caplog):
 
 
 @pytest.mark.slow
-def test_catching_up_ends_despite_continuous_transactions(flyq_broker):
+def test_a_read_ends_despite_continuous_transactions(flyq_broker):
     def commit():
         with producer.transaction():
             producer.send("t", b"v")
@@ -79,30 +93,23 @@ def test_catching_up_ends_despite_continuous_transactions(flyq_broker):
     with flyq.sync.connect(flyq_broker.bootstrap_servers) as client, client.producer(transactional_id="w") as producer:
         for _ in range(3):
             commit()
-        for count, _ in enumerate(records(client, catch_up=True), 1):
+        for count, _ in enumerate(records(client), 1):
             commit()
             assert count < 50
-    assert count > 3
+    assert count == 3
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", ["-o start -e", "--catch-up", "--since 1h --catch-up"])
+@pytest.mark.parametrize("options", ["-o start -e", "--since 1h", "--until 2100-01-01"])
 def test_the_command(flyq_broker, client, options):
     arguments = "consume", "t", "-b", flyq_broker.bootstrap_servers, "-f", r"\n%k %v", *options.split()
     with commands.start(*arguments, bufsize=0) as process:
         assert process.stdout.read(1) == b"\n"  # the full pipe now stops the command
         replace(client, KEYS[-3:])
         output, errors = process.communicate(timeout=HANG_SECONDS)
-    keys, catches_up = {line.split()[0] for line in output.splitlines()}, "--catch-up" in options
-    assert (process.returncode, keys) == (0, set(KEYS if catches_up else KEYS[:-3]))
-    assert (b"use --catch-up" in errors) != catches_up
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("options", ["-g g", "--until 1h", "--where key=a", "-o @2h:1h"])
-def test_the_command_refuses_options_that_cannot_catch_up(flyq_broker, options):
-    process = commands.start("consume", "t", "-b", flyq_broker.bootstrap_servers, "--catch-up", *options.split())
-    assert b"--catch-up cannot be combined" in process.communicate(timeout=HANG_SECONDS)[1]
+    keys, has_end_time = {line.split()[0] for line in output.splitlines()}, "--until" in options
+    assert keys == set(KEYS[:-3] if has_end_time else KEYS)
+    assert (process.returncode != 0) == (b"keys may be missing" in errors) == has_end_time
 
 
 @pytest.mark.parametrize(
