@@ -237,6 +237,7 @@ class Broker:
             # `reachable`: clients on other machines can connect.
             peers_encrypted=setup is not None and setup.tls is not None,
             reachable=not all(map(is_loopback, hosts)),
+            insecure=config.listen.insecure,
             # "Exposed" means that other machines can connect without TLS.
             exposed=(self._tls is None and not is_loopback(config.listen.host))
             or any(listener.is_exposed for listener in self._additional),

@@ -43,6 +43,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
         exposed: Remote clients can connect in plain text.
         peers_exposed: Remote brokers can connect in plain text.
         reachable: Clients on other machines can connect.
+        insecure: The operator has declared the network trusted, with `listen.insecure`.
         first_user: The path of the file with a new cluster's first user; see `flyq.broker.cluster.first_user`.
         principals: Rules that map client certificates to principals.
         oauth: The identity providers whose tokens log in.
@@ -73,6 +74,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     exposed: bool = False
     peers_exposed: bool = False
     reachable: bool = False
+    insecure: bool = False
     first_user: str = ""
     principals: tuple[PrincipalRule, ...] = ()
     session_ms: int = 3_600_000

@@ -196,5 +196,5 @@ def test_a_deny_rule_with_a_misplaced_star_is_refused(flyq: Flyq, user: str) -> 
     rule = f"User:{user}", "-o", "read", "--deny", "--group"
     refused = flyq("admin", "acls", "create", *rule, "*-payroll")
     assert refused.code != 0 and "would deny nothing" in refused.err
-    assert flyq("admin", "acls", "create", *rule, r"\x2a-payroll").out.startswith(b"1 ACL added")
-    assert flyq("admin", "acls", "delete", *rule, "*-payroll", "-y").out.startswith(b"1 ACL deleted")
+    assert flyq("admin", "acls", "create", *rule, r"\x2a-payroll").out.startswith(b"1 ACLs added")
+    assert flyq("admin", "acls", "delete", *rule, "*-payroll", "-y").out.startswith(b"1 ACLs deleted")

@@ -97,7 +97,7 @@ async def test_a_broker_from_kafkas_variables(tmp_path: Path) -> None:
 def test_only_the_option_reads_kafkas_variables(tmp_path: Path) -> None:
     def origin(*options: str) -> str:
         arguments = "config", "show", "--format", "json", *options
-        with running(*arguments, cwd=tmp_path, KAFKA_LISTENERS="PLAINTEXT://kafka:9092") as process:
+        with running(*arguments, cwd=tmp_path, KAFKA_LISTENERS="PLAINTEXT://:9092") as process:
             rows = json.loads(process.communicate(timeout=START_SECONDS)[0])["settings"]
         return next(row["origin"] for row in rows if row["key"] == "kafka.port")
 
