@@ -124,10 +124,16 @@ def check_destination(topic: object, partition: object) -> None:
 
 
 def check_listener(listener: object) -> None:
-    """Warn about a rebalance listener without callbacks. This is not an error, because every callback is optional."""
+    """Refuse a rebalance listener whose code would never run. Each of its methods is optional."""
+    if listener is None:
+        return
     callbacks = ("on_partitions_assigned", "on_partitions_revoked", "on_partitions_lost")
-    if listener is not None and not any(hasattr(listener, name) for name in callbacks):
-        log.warning("listener of type %s has none of the methods %s", type(listener).__name__, ", ".join(callbacks))
+    methods = {name: getattr(listener, name) for name in callbacks if hasattr(listener, name)}
+    if not methods:
+        raise UsageError(f"listener of type {type(listener).__name__} has none of the methods {', '.join(callbacks)}")
+    for name, method in methods.items():
+        if inspect.isgeneratorfunction(method) or inspect.isasyncgenfunction(method):
+            raise UsageError(f"the listener's {name} would never run, because it contains `yield`; remove that")
 
 
 def _type_names(values: Any) -> str:
@@ -177,7 +183,7 @@ def _mapping_of(key: Callable[[Any], bool], item: Callable[[Any], bool]) -> Call
 def _predicate(hint: Any) -> Callable[[Any], bool]:
     if is_typeddict(hint):  # accept any string key, because the broker may know more keys than this client
         return _mapping_of(_predicate(str), _predicate(_value_type(hint)))
-    # A `Protocol` hint describes a rebalance listener. Any value is accepted here; `check_listener` warns if needed.
+    # A `Protocol` hint describes a rebalance listener. Any value is accepted here; `check_listener` validates it.
     if getattr(hint, "_is_protocol", False):
         return _predicate(Any)
     origin, arguments = get_origin(hint) or hint, get_args(hint)

@@ -1,6 +1,6 @@
-"""Logs an error if a successful call in its own Flask context leaves database changes that nothing has stored.
+"""Fails a call in its own Flask context if it leaves database changes that nothing has stored.
 
-It only observes. A teardown function may still commit, so the result is known once the context has ended.
+A teardown function may still commit, so the result is known once the context has ended.
 """
 
 from __future__ import annotations
@@ -18,11 +18,12 @@ from flyq.client.handlers.sqlalchemy_changes import SqlAlchemyChanges
 from flyq.client.records import ConsumerRecord
 from flyq.client.repeats import INTERVAL_SECONDS, Repeats
 from flyq.host.clock import boot_time
+from flyq.model.errors import UsageError
 
 _SHARE = "or use context_scope='shared' (flyq worker --context-scope shared) with a concurrency of 1"
 _DISCARDED = (
-    "%s: the handler succeeded, but its uncommitted database changes were discarded with its Flask context; "
-    f"commit in every call, {_SHARE}"
+    "the handler returned, but its uncommitted database changes were discarded with its Flask context; "
+    f"commit or roll back in every call, {_SHARE}"
 )
 _OTHER_SESSION = (
     "%s: the handler's commit did not store the changes to %s, which was loaded outside the handler, so they are "
@@ -55,6 +56,7 @@ class ChangeWatch:
                     self._sqlite.append(_SqliteTransaction(connection))
 
     def after_teardown(self, record: ConsumerRecord) -> None:
+        """Raise `UsageError` if changes were discarded. Changes in the caller's session may still be committed."""
         discarded = [transaction.finish() for transaction in self._sqlite]
         if self._sqlalchemy is not None:
             discarded.append(self._sqlalchemy.were_discarded())
@@ -62,7 +64,7 @@ class ChangeWatch:
                 _report(logging.WARNING, record, _OTHER_SESSION, model)
                 self._sqlalchemy.when_caller_discards(partial(_report, logging.ERROR, record, _CALLER_DISCARDED, model))
         if any(discarded):
-            _report(logging.ERROR, record, _DISCARDED)
+            raise UsageError(_DISCARDED)
 
 
 class _SqliteTransaction:

@@ -1,4 +1,4 @@
-"""A Flask handler's database changes are stored, or an error names `context_scope`."""
+"""A Flask handler's database changes are stored, or its attempt fails with an error that names `context_scope`."""
 
 import asyncio
 import gc
@@ -76,7 +76,10 @@ def perform(steps):
 @pytest.fixture
 def run(broker, tmp_path, caplog):
     async def run(program, source="group", concurrency=1, **options):
-        """Run `HANDLER STEPS / TEARDOWN STEPS / CALLER'S STEPS`, and return the stored sum and the logged errors."""
+        """Run `HANDLER STEPS / TEARDOWN STEPS / CALLER'S STEPS`, and return the stored sum and the errors.
+
+        The errors are the logged ones, and then those of the dead letters.
+        """
         steps, teardown, afterwards, *_ = f"{program}//".split("/")
         app.teardown_appcontext(lambda _: None if flask.g._get_current_object() is caller.g else perform(teardown))
         with app.app_context() as caller, ThreadPoolExecutor(concurrency) as pool:
@@ -84,27 +87,28 @@ def run(broker, tmp_path, caplog):
             db.session.add(Item(amount=0))
             db.session.commit()
             flask.g.loaded = db.session.get(Item, 1)
-            options |= {"concurrency": concurrency, "retry": flyq.Retry(2, "1ms"), "dead_letter_topic": None}
+            options |= {"concurrency": concurrency, "retry": flyq.Retry(2, "1ms"), "dead_letter_topic": dead}
             async with flyq.connect(broker.bootstrap_servers) as client, asyncio.TaskGroup() as tasks:
                 if source == "queue":
                     reader = client.worker(name, group_id=name)
                 else:
-                    reader = client.consumer(
-                        name, group_id=name, auto_offset_reset="earliest", auto_commit_interval_ms=100
-                    )
+                    reader = client.consumer(name, group_id=name, auto_commit_interval_ms=100)
                 async with reader:
                     tasks.create_task(reader.run(lambda _: perform(steps), executor=pool, **options))
                     await broker.aio.wait_for_group(name, name, timeout=HANG_SECONDS)
             perform(afterwards)
         with closing(sqlite3.connect(tmp_path / "db")) as connection:
             [total] = connection.execute("select sum(amount) from item").fetchone()
-        return total, [each.getMessage() for each in caplog.records if each.levelno >= logging.ERROR]
+        errors = [each.getMessage() for each in caplog.records if each.levelno >= logging.ERROR]
+        return total, errors + [str(letter.headers) for letter in await broker.aio.read_records(dead)]
 
     name, app = uuid4().hex, flask.Flask("shop")
     app.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{tmp_path / 'db'}"
     app.config["SQLALCHEMY_ENGINE_OPTIONS"] = {"poolclass": sa.NullPool, "connect_args": {"check_same_thread": False}}
     db.init_app(app)
+    dead = f"{name}-dead"
     broker.create_topic(name, 1)
+    broker.create_topic(dead, 1)
     with flyq.sync.connect(broker.bootstrap_servers) as client, client.producer() as producer:
         producer.send_many(name, [b"v"] * COUNT)
     return run
@@ -122,14 +126,25 @@ def run(broker, tmp_path, caplog):
         "update",
         "sql savepoint undo",
         "no_match savepoint sql release",
+        "sqlite / sqlite_close",
+    ],
+)
+async def test_discarded_changes_fail_the_attempt(run, program):
+    total, errors = await run(program)
+    assert total == 0 and len(errors) == COUNT
+    assert all("UsageError" in error and "context_scope" in error for error in errors)
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
         "increment commit",
         "increment / commit",
         "increment commit // rollback commit",
         "increment commit // savepoint release",
-        "sqlite / sqlite_close",
     ],
 )
-async def test_discarded_changes_log_an_error(run, program):
+async def test_changes_that_the_caller_discards_log_an_error(run, program):
     total, errors = await run(program)
     assert total == 0 and 0 < len(errors) < COUNT
     assert "-0 offset 0: " in errors[0] and "context_scope" in errors[0]
@@ -137,7 +152,7 @@ async def test_discarded_changes_log_an_error(run, program):
 
 @pytest.mark.parametrize("source", ["group", "queue"])
 @pytest.mark.parametrize("program", ["add", "increment commit"])
-async def test_so_do_those_of_concurrent_calls(run, source, program):
+async def test_concurrent_calls_are_watched_too(run, source, program):
     total, errors = await run(program, source, concurrency=4)
     assert total == 0 and "context_scope" in errors[0]
 
@@ -159,7 +174,7 @@ async def test_so_do_those_of_concurrent_calls(run, source, program):
         ("savepoint sql undo", 0),
     ],
 )
-async def test_a_correct_handler_logs_none(run, program, total):
+async def test_a_correct_handler_has_no_error(run, program, total):
     assert await run(program) == (total, [])
 
 

@@ -148,7 +148,7 @@ def test_common_substitutes_are_accepted(flyq_broker) -> None:
         assert client.consumer(partitions=[["t", 0]]).end_offsets([("t", 0)]) == {TP: 0}
 
 
-def test_arguments_that_earlier_versions_accepted(flyq_broker, caplog) -> None:
+def test_arguments_that_earlier_versions_accepted(flyq_broker) -> None:
     class Indexable:
         def __getitem__(self, index):
             return [b"v"][index]
@@ -158,8 +158,6 @@ def test_arguments_that_earlier_versions_accepted(flyq_broker, caplog) -> None:
         assert client.producer().send_many("t", Indexable())[0].offset == 0
         options = {"check_crcs": "1", "partitions": "", "max_poll_interval_ms": "1", "auto_offset_reset": "earliest"}
         assert client.consumer("t", **options).getone().value == b"v"
-        client.consumer("t", group_id="g", listener=Indexable())
-        assert "listener of type Indexable has none of the methods" in caplog.text
         for name, value in {"max_poll_interval_ms": None, "value_deserializer": False, "pattern": False}.items():
             with pytest.raises(flyq.errors.UsageError, match=name):
                 client.consumer(group_id="g", **{name: value})

@@ -7,7 +7,7 @@ import pytest
 
 import flyq
 from flyq import TopicPartition
-from flyq.errors import ListenerFailed
+from flyq.errors import ListenerFailed, UsageError
 from flyq.testing import FlyqBroker
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.waiting import until
@@ -148,3 +148,20 @@ async def test_a_failed_revocation_wakes_a_waiting_read(client, group):
         await consumer.subscribe("b")
         with pytest.raises(ListenerFailed, match="on_partitions_revoked"):
             await asyncio.wait_for(consumer.getone(), HANG_SECONDS)
+
+
+class Yields:
+    def on_partitions_assigned(self, partitions):
+        yield
+
+
+@pytest.mark.parametrize(("listener", "message"), [(print, "none of the methods"), (Yields(), "`yield`")])
+async def test_a_listener_that_would_never_run_is_refused(client, listener, message):
+    with pytest.raises(UsageError, match=message):
+        client.consumer("a", group_id="g", listener=listener)
+
+
+@pytest.mark.parametrize("listener", [print, Yields()])
+def test_the_blocking_client_refuses_it_too(broker, listener):
+    with flyq.sync.connect(broker.bootstrap_servers) as client, pytest.raises(UsageError, match="listener"):
+        client.consumer("a", group_id="g", listener=listener)
