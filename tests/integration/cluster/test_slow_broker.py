@@ -92,7 +92,7 @@ async def test_a_new_cluster_names_and_demotes_a_broker_with_a_slow_disk(tmp_pat
 
         findings = (await command(cluster, "doctor", code=UNHEALTHY))["findings"]  # partitions are under-replicated
         [finding] = [each for each in findings if each["code"] == "slow-broker"]
-        assert (finding["severity"], finding["what"]) == ("info", f"broker {node.node_id}")
+        assert (finding["severity"], finding["what"]) == ("warning", f"broker {node.node_id}")
         assert "its disk" in finding["seen"]
         _, metrics = await cluster.others(node)[0].get("/metrics", timeout=30)
         assert [line for line in metrics.splitlines() if line.startswith("flyq_cluster_broker_")] == [
