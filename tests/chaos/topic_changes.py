@@ -200,7 +200,7 @@ class TopicChanges:
             try:
                 async with (
                     flyq.connect(self._bootstrap) as client,
-                    client.consumer(self._topic, group_id=self._topic) as consumer,
+                    client.consumer(self._topic, group_id=self._topic, auto_offset_reset="latest") as consumer,
                 ):
                     entered.set()
                     await consumer.run(self._handle, handle_sigterm=False)

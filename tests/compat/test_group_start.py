@@ -1,4 +1,4 @@
-"""A group with default settings skips nothing during and after a rolling upgrade."""
+"""A group that starts at "latest" skips nothing during and after a rolling upgrade."""
 
 import asyncio
 from pathlib import Path
@@ -16,6 +16,8 @@ from tests.support.clusters.cluster import ProcessCluster
 
 pytestmark = pytest.mark.slow
 
+LATEST = {"auto_offset_reset": "latest"}
+
 
 def connect(cluster: ProcessCluster, **options):
     """The cluster's shared client has a short request timeout, and would give up storing start offsets after 1.25 s."""
@@ -27,7 +29,7 @@ async def write_then_read(cluster: ProcessCluster, partitions: int, value: bytes
     async with client.producer() as producer:
         for partition in range(partitions):
             await producer.send_and_wait("t", value, partition=partition)
-    async with client.consumer("t", group_id="g") as consumer:
+    async with client.consumer("t", group_id="g", **LATEST) as consumer:
         assert [(await consumer.getone()).value for _ in range(partitions)] == [value] * partitions
 
 
@@ -37,8 +39,8 @@ async def test_start_offsets_across_a_rolling_upgrade(previous: Version, tmp_pat
         await client.admin.create_topics({"t": {"num_partitions": 1}})
         for partitions, node in enumerate(cluster.nodes.values(), 2):
             await client.admin.create_partitions("t", partitions)
-            async with connect(cluster) as first, first.consumer("t", group_id="g", enable_auto_commit=False):
-                pass
+            async with connect(cluster) as first, first.consumer("t", group_id="g", **LATEST) as consumer:
+                consumer._session.set_auto_commits(False)  # leaves only the start offsets, as a crash does
             assert await node.stop() == 0
             await start(CURRENT, node)
             await cluster.in_sync()
@@ -80,14 +82,14 @@ async def subscribe_on_lagging_brokers(cluster: ProcessCluster, topic: str) -> l
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Cluster, "request", lambda *args, **options: brokers.request(*args, **options))
         async with connect(cluster, close_timeout_ms=1_000) as client:
-            async with client.consumer(topic, group_id=topic, enable_auto_commit=False):
-                pass
+            async with client.consumer(topic, group_id=topic, **LATEST) as consumer:
+                consumer._session.set_auto_commits(False)
             patch.undo()
             partitions = [TopicPartition(topic, partition) for partition in range(2)]
             async with client.producer() as producer:
                 for tp in partitions:
                     await producer.send_and_wait(topic, b"value", partition=tp.partition)
-            async with client.consumer(group_id=topic, enable_auto_commit=False) as consumer:
+            async with client.consumer(group_id=topic, **LATEST) as consumer:
                 await consumer.assign(partitions)
                 return [tp.partition for tp in partitions if await consumer.position(tp)]
 

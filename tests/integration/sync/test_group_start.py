@@ -1,4 +1,4 @@
-"""Where a group with default settings starts, on a real broker: nothing written after it subscribed is skipped."""
+"""Where a group starts, on a real broker. Even with "latest", nothing written after it subscribed is skipped."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from flyq.model.errors import HandlerFailed, NotLeader
 from tests.support.clients.sync import Program
 
 pytestmark = pytest.mark.slow
+
+LATEST: dict[str, Any] = {"auto_offset_reset": "latest"}
 
 
 def write(address: str, topic: str, partitions: int, value: bytes) -> None:
@@ -43,15 +45,32 @@ def change(client: sync.Client, topic: str, how: str, partitions: int = 3) -> No
         client.admin.create_topics({topic: {"num_partitions": partitions}})
 
 
+@pytest.mark.parametrize("kind", ["member", "assigned", "manual commits"])
+def test_a_group_without_offsets_reads_the_backlog(client: sync.Client, address: str, topic: str, kind: str) -> None:
+    write(address, topic, 1, b"before")
+    topics, partitions = ([], [TopicPartition(topic, 0)]) if kind == "assigned" else ([topic], [])
+    commits = kind != "manual commits"
+    with client.consumer(*topics, partitions=partitions, group_id=topic, enable_auto_commit=commits) as consumer:
+        assert read(consumer, 1) == [b"before"]
+
+
+def test_an_offset_beyond_the_log_skips_nothing(client: sync.Client, address: str, topic: str) -> None:
+    write(address, topic, 1, b"before")
+    with client.consumer(topic, group_id=topic) as consumer:
+        consumer.seek(TopicPartition(topic, 0), 100)
+        assert read(consumer, 1) == [b"before"]
+    assert client.events.counts["offset_reset"]
+
+
 @pytest.mark.parametrize("how", ["grow", "recreate"])
 def test_topic_changes_while_the_worker_is_down(client: sync.Client, address: str, topic: str, how: str) -> None:
     write(address, topic, 1, b"before")
-    with client.consumer(topic, group_id=topic):
+    with client.consumer(topic, group_id=topic, **LATEST):
         pass
     change(client, topic, how)
     write(address, topic, 3, b"after")
     assert lag(client, topic) == 3
-    with client.consumer(topic, group_id=topic) as consumer:
+    with client.consumer(topic, group_id=topic, **LATEST) as consumer:
         assert read(consumer, 3) == [b"after"] * 3
     assert lag(client, topic) == 0
 
@@ -63,7 +82,7 @@ def test_topic_is_recreated_while_the_worker_is_up(client: sync.Client, address:
     topics, partitions = ([topic], []) if kind == "member" else ([], [tp])
     for _ in range(3):
         write(address, topic, 1, b"before")
-    with client.consumer(*topics, partitions=partitions, group_id=group) as consumer:
+    with client.consumer(*topics, partitions=partitions, group_id=group, **LATEST) as consumer:
         change(client, topic, "recreate", 1)
         write(address, topic, 1, b"after")
         deadline = time.monotonic() + 20
@@ -74,14 +93,13 @@ def test_topic_is_recreated_while_the_worker_is_up(client: sync.Client, address:
         assert client.admin.group_offsets(group)[tp].offset == 1
 
 
-@pytest.mark.parametrize("auto_commit", [True, False])
 def test_worker_is_killed_before_its_first_commit(
-    client: sync.Client, address: str, topic: str, program: Program, auto_commit: bool
+    client: sync.Client, address: str, topic: str, program: Program
 ) -> None:
     write(address, topic, 1, b"before")
     worker = program(
         "import flyq.sync\n"
-        f"with flyq.sync.connect(address).consumer(argv[0], group_id=argv[0], enable_auto_commit={auto_commit}):\n"
+        "with flyq.sync.connect(address).consumer(argv[0], group_id=argv[0], auto_offset_reset='latest'):\n"
         "    print('entered', flush=True)\n"
         "    input()\n",
         topic,
@@ -91,12 +109,12 @@ def test_worker_is_killed_before_its_first_commit(
     write(address, topic, 1, b"after")
     assert lag(client, topic) == 1
     # Without membership, so as not to wait for the dead member's session.
-    with client.consumer(partitions=[TopicPartition(topic, 0)], group_id=topic, enable_auto_commit=False) as consumer:
+    with client.consumer(partitions=[TopicPartition(topic, 0)], group_id=topic, **LATEST) as consumer:
         assert read(consumer, 1) == [b"after"]
 
 
 def test_an_assigned_topic_was_recreated_by_another_client(client: sync.Client, address: str, topic: str) -> None:
-    settings: dict[str, Any] = {"partitions": [TopicPartition(topic, 0)], "group_id": topic}
+    settings: dict[str, Any] = {"partitions": [TopicPartition(topic, 0)], "group_id": topic, **LATEST}
     with client.consumer(**settings):
         pass
     with sync.connect(address) as other:
@@ -108,21 +126,23 @@ def test_an_assigned_topic_was_recreated_by_another_client(client: sync.Client, 
 
 def test_a_start_offset_is_not_a_commit(client: sync.Client, address: str, topic: str) -> None:
     write(address, topic, 1, b"before")
-    settings: dict[str, Any] = {"group_id": topic, "enable_auto_commit": False}
-    with client.consumer(topic, **settings) as consumer:
-        assert consumer.committed() == {TopicPartition(topic, 0): None}
-    with client.consumer(topic, auto_offset_reset="earliest", **settings) as consumer:
+    settings: dict[str, Any] = {"partitions": [TopicPartition(topic, 0)], "group_id": topic}
+    with (
+        client.consumer(auto_commit_interval_ms=3_600_000, **settings, **LATEST) as first,
+        client.consumer(**settings) as consumer,
+    ):
+        assert first.committed() == {TopicPartition(topic, 0): None}
         assert read(consumer, 1) == [b"before"]
 
 
 def test_a_new_partition_has_lost_its_first_records(client: sync.Client, address: str, topic: str) -> None:
-    with client.consumer(topic, group_id=topic):
+    with client.consumer(topic, group_id=topic, **LATEST):
         pass
     change(client, topic, "recreate", 1)
     write(address, topic, 1, b"deleted")
     write(address, topic, 1, b"kept")
     client.admin.delete_records({TopicPartition(topic, 0): 1})
-    with client.consumer(topic, group_id=topic) as consumer:
+    with client.consumer(topic, group_id=topic, **LATEST) as consumer:
         assert read(consumer, 1) == [b"kept"]
 
 
@@ -130,7 +150,7 @@ def test_subscribe_fixes_the_starting_point(client: sync.Client, address: str, t
     other = f"{topic}-other"
     client.admin.create_topics([other])
     write(address, other, 1, b"before")
-    with client.consumer(topic, group_id=topic) as consumer:
+    with client.consumer(topic, group_id=topic, **LATEST) as consumer:
         consumer.subscribe(topic, other)
         write(address, other, 1, b"after")
         assert read(consumer, 1) == [b"after"]
@@ -139,7 +159,7 @@ def test_subscribe_fixes_the_starting_point(client: sync.Client, address: str, t
 def test_positions_can_be_used_right_after_entering(client: sync.Client, address: str, topic: str) -> None:
     tp = TopicPartition(topic, 0)
     write(address, topic, 1, b"before")
-    with client.consumer(topic, group_id=topic) as consumer:
+    with client.consumer(topic, group_id=topic, **LATEST) as consumer:
         assert consumer.assignment == {tp}
         assert consumer.position(tp) == 1
         consumer.seek_to_beginning()
@@ -155,7 +175,10 @@ def test_a_seek_covers_partitions_that_are_still_to_be_released(client: sync.Cli
         def on_partitions_revoked(self, partitions: list[TopicPartition]) -> None:
             release.wait(20)
 
-    with client.consumer(topic, group_id=topic, listener=Slow()), client.consumer(topic, group_id=topic) as second:
+    with (
+        client.consumer(topic, group_id=topic, **LATEST, listener=Slow()),
+        client.consumer(topic, group_id=topic, **LATEST) as second,
+    ):
         assert not second.assignment
         second.seek_to_beginning()
         release.set()
@@ -169,7 +192,7 @@ def test_a_listener_can_use_the_consumer_being_entered(client: sync.Client, addr
         def on_partitions_assigned(self, partitions: list[TopicPartition]) -> None:
             consumer.seek_to_beginning(*partitions)
 
-    with client.consumer(topic, group_id=topic, listener=Rewind()) as consumer:
+    with client.consumer(topic, group_id=topic, **LATEST, listener=Rewind()) as consumer:
         assert read(consumer, 1) == [b"before"]
 
 
@@ -180,8 +203,9 @@ def test_the_offset_is_below_the_log_start(
 ) -> None:
     tp = TopicPartition(topic, 0)
     write(address, topic, 1, b"before")
-    with client.consumer(topic, group_id=topic, enable_auto_commit=auto_commit):
-        pass
+    with client.consumer(topic, group_id=topic, enable_auto_commit=auto_commit) as consumer:
+        assert read(consumer, 1) == [b"before"]
+        consumer.commit()
     write(address, topic, 1, b"deleted")
     write(address, topic, 1, b"kept")
     client.admin.delete_records({tp: 2})
@@ -230,7 +254,10 @@ def test_a_partition_has_no_leader_at_subscription(address: str, topic: str, mon
         return await locate(*args) if elected.is_set() else ({}, {tp: NotLeader("no leader")})
 
     monkeypatch.setattr(leaders, "group_by_leader", locate_once_elected)
-    with sync.connect(address, request_timeout_ms=2000) as client, client.consumer(topic, group_id=topic) as consumer:
+    with (
+        sync.connect(address, request_timeout_ms=2000) as client,
+        client.consumer(topic, group_id=topic, **LATEST) as consumer,
+    ):
         write(address, topic, 1, b"after")
         elected.set()
         write(address, topic, 1, b"last")
@@ -247,7 +274,7 @@ def test_seeking_during_run_repeats_every_record_in_order(client: sync.Client, a
         if record.offset == 3:
             raise ValueError("stop")
 
-    with client.consumer(topic, group_id=topic) as consumer:
+    with client.consumer(topic, group_id=topic, **LATEST) as consumer:
         for _ in range(4):
             write(address, topic, 1, b"value")
         with pytest.raises(HandlerFailed):

@@ -73,7 +73,7 @@ class Applications:
         self._consumers = [asyncio.create_task(self._consume_with_kafka(group)) for group in KAFKA_GROUPS]
         async with CURRENT.spawn("flyq", *f"consume short -g look -o start -n 2 -b {address}".split()) as look:
             assert await look.wait() == 0
-        async with self._client.consumer("cache", group_id=OLD_POD) as consumer:
+        async with self._client.consumer("cache", group_id=OLD_POD, auto_offset_reset="latest") as consumer:
             for _ in range(3):
                 await consumer.getone()
                 await consumer.commit()
@@ -96,7 +96,7 @@ class Applications:
                 await asyncio.sleep(1)
 
     async def _consume_as_new_pod(self):
-        async with self._client.consumer("cache", group_id=NEW_POD) as consumer:
+        async with self._client.consumer("cache", group_id=NEW_POD, auto_offset_reset="latest") as consumer:
             while not self._killed:
                 await (asyncio.sleep(0.2) if self._hang_file.exists() else consumer.getmany(timeout_ms=200))
 
