@@ -33,7 +33,6 @@ async def run(name: str) -> None:
             TRANSFERS,
             group_id=GROUP,
             group_instance_id=name,
-            auto_offset_reset="earliest",
             value_deserializer=codecs.json(Transfer),
         )
 

@@ -23,7 +23,6 @@ async def run(charge: Callable[[Order], Awaitable[None]]) -> None:
         async with client.consumer(
             TOPIC,
             group_id=GROUP,
-            auto_offset_reset="earliest",
             key_deserializer=KEY,
             value_deserializer=VALUE,
         ) as consumer:

@@ -307,7 +307,7 @@ class WorkerProcess:
             )
         return client.consumer(
             options.topics,
-            auto_offset_reset=options.auto_offset_reset or "earliest",
+            auto_offset_reset=options.auto_offset_reset,
             wait_for_topics=options.wait_for_topics,
             max_poll_interval_ms=options.handler_timeout_ms,
             **common,

@@ -69,9 +69,9 @@ def test_a_group_resumes_from_its_committed_offsets(flyq: Flyq, filled: str, gro
     assert committed(flyq, group) == {0: 10, 1: 15, 2: 10}
 
 
-def test_a_new_group_starts_at_the_end_by_default(flyq: Flyq, filled: str, group: str) -> None:
-    assert flyq("consume", filled, "-g", group, "-e") == (0, b"", "")
-    assert flyq("consume", filled, "-g", group + "-2", "-e", "-o", "start").out.count(b"\n") == 30
+def test_a_new_group_starts_at_the_oldest_record_by_default(flyq: Flyq, filled: str, group: str) -> None:
+    assert flyq("consume", filled, "-g", group, "-e").out.count(b"\n") == 30
+    assert flyq("consume", filled, "-g", group + "-2", "-e", "-o", "end") == (0, b"", "")
 
 
 def test_filtered_records_are_committed_too(flyq: Flyq, topic: str, group: str) -> None:
