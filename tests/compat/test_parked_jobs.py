@@ -34,4 +34,5 @@ async def test_an_upgrade_frees_a_stalled_queue_and_its_backup_loses_nothing(rel
 
     async with broker(tmp_path / "target") as target:
         await target.admin.restore_backup(tmp_path / "backup")
-        assert (await target.admin.group_lag("g"))[TopicPartition("t", 0)].jobs.waiting == 4_001
+        jobs = (await target.admin.group_lag("g"))[TopicPartition("t", 0)].jobs
+        assert (jobs.retrying, jobs.waiting) == (4_000, 1)

@@ -83,6 +83,8 @@ async def test_a_backup_is_restored_and_updated(release: Version, tmp_path: Path
         await cli(release, old, f"backup create {backup}")
         await release.run("kafka_application", "resume", old.directory)
         shutil.copytree(backup, updated)
+        await old.stop()
+        await start(CURRENT, *old.nodes.values())
         await cli(CURRENT, old, f"backup create {updated}")
 
     async with deploy(CURRENT, tmp_path / "new", "cluster", kafka=True) as new:
