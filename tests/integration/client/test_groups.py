@@ -431,7 +431,7 @@ async def test_two_members_share_and_one_takes_over(broker: FakeBroker, groups: 
     assert recorder.calls[3] == ("revoked", [0, 1, 2, 3])
 
 
-async def test_a_listener_that_ends_as_cancelled_does_not_break_the_consumer(
+async def test_a_listener_that_ends_as_cancelled_counts_as_failed(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
     class Odd(flyq.RebalanceListener):
@@ -442,7 +442,8 @@ async def test_a_listener_that_ends_as_cancelled_does_not_break_the_consumer(
 
     fill(broker.topics["t"].logs[0], 1)
     async with member(client, listener=Odd()) as consumer, asyncio.timeout(10):
-        assert (await consumer.getone()).offset == 0
+        with pytest.raises(e.ListenerFailed, match="cancelled"):
+            await consumer.getone()
 
 
 async def test_a_partition_is_released_after_its_record_is_done(
@@ -800,13 +801,16 @@ async def test_the_group_does_not_respond_at_first(
     assert events.of("group_trouble")
 
 
+LATEST: dict[str, Any] = {"auto_offset_reset": "latest"}
+
+
 async def test_a_start_offset_that_could_not_be_stored_still_applies(broker: FakeBroker, groups: FakeGroups) -> None:
     log = broker.topics["t"].logs[0]
     fill(log, 5)
     broker.script(apis.OFFSET_COMMIT, e.GroupFull())
     broker.script(apis.FIND_COORDINATOR, e.NotAvailable("not yet"))
     may_join = hold(broker, apis.GROUP_HEARTBEAT)
-    async with flyq.connect(broker.address) as client, client.consumer("t", group_id="g") as consumer:
+    async with flyq.connect(broker.address) as client, client.consumer("t", group_id="g", **LATEST) as consumer:
         fill(log, 5)
         may_join.set()
         async with asyncio.timeout(HANG_SECONDS):
@@ -827,7 +831,7 @@ async def test_start_offsets_cover_a_partition_that_is_added_while_the_barrier_h
         return await plain(api, message, payload)
 
     broker.handle = handle
-    async with connect(broker) as client, client.consumer("t", group_id="g"):
+    async with connect(broker) as client, client.consumer("t", group_id="g", **LATEST):
         stored = [part.partition for request in broker.seen(apis.OFFSET_COMMIT) for part in request.partitions]
         assert set(stored) == set(range(PARTITIONS + 1))
 
@@ -843,7 +847,7 @@ async def test_start_offsets_that_cannot_be_stored_are_reported(broker, groups, 
 
     broker.handle = handle
     client = flyq.connect(broker.address, request_timeout_ms=1_500, close_timeout_ms=200, on_state=events)
-    async with client, client.consumer("t", group_id="g"):
+    async with client, client.consumer("t", group_id="g", **LATEST):
         await events.until(lambda: any("cannot store start offsets" in x.message for x in events.of("group_trouble")))
     assert events.of("group_trouble")[0].message.startswith("group g: cannot store start offsets")
 
@@ -863,14 +867,15 @@ async def test_closing_stores_the_start_offsets_that_are_still_missing(broker, g
     for log in logs:
         fill(log, 5)
     first = flyq.connect(broker.address, request_timeout_ms=8_000)
-    async with first, first.consumer(*["t"] * is_member, group_id="g", enable_auto_commit=False) as consumer:
+    async with first, first.consumer(*["t"] * is_member, group_id="g", **LATEST) as consumer:
+        consumer._session.set_auto_commits(False)  # a final commit would store the positions too
         if not is_member:
             await consumer.assign(PLACES)
         logs[0].append(bytes(encode_batch([time.time_ns() // 1_000_000], [None], [b"new"])))
         unavailable.remove(failing)
     for log in logs:
         fill(log, 5)
-    async with client.consumer(group_id="g") as consumer:
+    async with client.consumer(group_id="g", **LATEST) as consumer:
         await consumer.assign(PLACES)
         assert [await consumer.position(tp) for tp in PLACES] == [5] * PARTITIONS
 
@@ -890,11 +895,11 @@ async def test_closing_repeats_a_failed_barrier(broker, groups, client, events):
 
     broker.handle = handle
     first = flyq.connect(broker.address, request_timeout_ms=2_000, close_timeout_ms=LONG_MS, on_state=events)
-    async with first, first.consumer("t", group_id="g"):
+    async with first, first.consumer("t", group_id="g", **LATEST):
         assert any("recently added partitions" in event.message for event in events.of("group_trouble"))
         fill(logs[-1], 5)
         is_down = False
-    async with client.consumer(group_id="g") as consumer:
+    async with client.consumer(group_id="g", **LATEST) as consumer:
         await consumer.assign([added := TopicPartition("t", PARTITIONS)])
         assert await consumer.position(added) == 0
 
