@@ -832,8 +832,7 @@ async def test_start_offsets_cover_a_partition_that_is_added_while_the_barrier_h
 
     broker.handle = handle
     async with connect(broker) as client, client.consumer("t", group_id="g", **LATEST):
-        stored = [part.partition for request in broker.seen(apis.OFFSET_COMMIT) for part in request.partitions]
-        assert set(stored) == set(range(PARTITIONS + 1))
+        assert groups.offsets(b"g") == dict.fromkeys(range(PARTITIONS + 1), 0)
 
 
 @pytest.mark.parametrize("step", ["barrier", "offset_fetch", "list_offsets", "offset_commit"])
