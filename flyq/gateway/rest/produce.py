@@ -39,11 +39,15 @@ _MAX_INLINE_PARSE_BYTES = 2 * limits.KIB
 
 
 class _Plan(NamedTuple):
-    """`hashes_keys` says whether the partitioner places any key. `records` is kept only if some may be sent again."""
+    """`hashes_keys` says whether the partitioner places any key, and `hashes_tombstone` any tombstone.
+
+    `records` is kept only if some may be sent again.
+    """
 
     writes: list[PartitionWrite]
     warning: str | None
     hashes_keys: bool
+    hashes_tombstone: bool
     records: list[InputRecord] | None
 
 
@@ -103,7 +107,10 @@ class RestProduce:
                 plan = await self._in_parser(partial(self._plan, body, topic, is_partial))
             writes, warning, outcomes = plan.writes, plan.warning, ProduceOutcomes(topic, plan.records)
             if plan.hashes_keys and self._key_hashes.applies_to(topic):
-                warning = "; ".join(filter(None, (warning, await self._key_hashes.warning(request, topic)))) or None
+                mismatch = await self._key_hashes.warning(request, topic)
+                if mismatch and plan.hashes_tombstone:
+                    raise InvalidRequest(f"{mismatch}, or set the tombstone's partition")
+                warning = "; ".join(filter(None, (warning, mismatch))) or None
             # Refuse the request now if unsent responses use too much memory. Once the records are written, the
             # client must get their offsets and not an error.
             if not is_small and self._registry.unsent > limits.UNSENT_BYTE_BUDGET:
@@ -129,8 +136,10 @@ class RestProduce:
         warning = check_expiry(records, now_ms, self._expiry_ms(topic.name)) if backdated else None
         is_plugin = topic.partitioner and not PARTITIONERS.is_built_in(topic.partitioner)
         status = self._partitioners.setdefault(topic.name, PluginStatus()) if is_plugin else None
-        hashes_keys = any(record.key is not None and record.partition is None for record in records)
-        return _Plan(plan_writes(records, topic, status), warning, hashes_keys, records if is_partial else None)
+        hashed = [record for record in records if record.key is not None and record.partition is None]
+        hashes_tombstone = any(record.value is None for record in hashed)
+        writes = plan_writes(records, topic, status)
+        return _Plan(writes, warning, bool(hashed), hashes_tombstone, records if is_partial else None)
 
     async def _write(
         self, peer: Peer, topic: m.TopicInfo, writes: list[PartitionWrite], body: Body

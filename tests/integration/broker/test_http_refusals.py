@@ -86,11 +86,13 @@ async def test_keys_of_another_hash_cause_a_warning_from_one_sample(rig, monkeyp
     assert "warning" not in (await post(rig, {"key": "c1", "value": None, "partition": zlib.crc32(b"c1") % 3}))[1]
     assert "warning" not in (await post(rig, {"value": "keyless"}))[1]
     for _ in range(3):
-        status, body = await post(rig, {"key": "c1", "value": None})
+        status, body = await post(rig, {"key": "c1", "value": "v"})
         assert status == 200 and "partitioner=kafka-crc32" in body["warning"]
+    status, body = await post(rig, {"key": "c1", "value": None})
+    assert status == 400 and "partitioner=kafka-crc32, or set the tombstone's partition" in body["error"]["message"]
     assert len(samples) == 1
     monkeypatch.setattr(key_hashes, "_VALID_SECONDS", 0)
-    assert "warning" in (await post(rig, {"key": "c1", "value": None}))[1] and len(samples) == 2
+    assert "warning" in (await post(rig, {"key": "c1", "value": "v"}))[1] and len(samples) == 2
 
 
 async def test_a_sample_that_raises_fails_no_write(rig, monkeypatch, caplog):
