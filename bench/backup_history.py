@@ -57,7 +57,7 @@ class Site:
             await client.admin.restore_backup(self._url, standby=True)
 
     async def _produce(self, count: int, value: bytes) -> None:
-        async with connect(self._primary) as client, client.producer(raise_errors=True) as producer:
+        async with connect(self._primary) as client, client.producer() as producer:
             for partition in range(self._options.partitions):
                 for _ in range(count):
                     await producer.send(TOPIC, value, partition=partition)

@@ -25,7 +25,7 @@ def test_each_order_is_stored_and_has_a_receipt_or_is_a_dead_letter(flyq_broker,
     orders = [Order(number, f"customer{number % 10}", 100 + number) for number in range(1200)]
     encode = flyq.codecs.json(Order).encode
     invalid = [b"not JSON", encode(Order(-1, "eve", 0))]
-    with flyq.sync.connect(flyq_broker.bootstrap_servers) as client, client.producer(raise_errors=True) as producer:
+    with flyq.sync.connect(flyq_broker.bootstrap_servers) as client, client.producer() as producer:
         values = [*map(encode, orders[:1100]), *invalid, *map(encode, orders[1100:])]
         producer.send_many("orders", [(b"%d" % number, value) for number, value in enumerate(values)])
 

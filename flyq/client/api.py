@@ -35,7 +35,6 @@ from flyq.client.partitioner import PARTITIONERS
 from flyq.client.periodic.schedule import Schedule
 from flyq.client.producer.final_flush import FinalFlush, closing_producers
 from flyq.client.producer.producer import Producer
-from flyq.client.producer.raising import RaisingProducer
 from flyq.client.queue.due_times import NOT_BEFORE, not_before
 from flyq.client.queue.retentions import Retentions
 from flyq.client.queue.worker import Worker
@@ -108,7 +107,7 @@ class Client:
         with closing_producers(self._final_flushes):
             await self._wait_until_closed(closing)
         if kind is None:
-            self._raise_unseen_listener_errors()
+            self._raise_unseen_errors()
 
     async def start(self) -> None:
         """Connect to the cluster. `async with` calls this.
@@ -140,7 +139,7 @@ class Client:
         If a timeout or another first cancellation interrupts this call, the client disconnects at once.
 
         Raises:
-            DeliveryFailed: Records of a producer with `raise_errors` have failed.
+            DeliveryFailed: Records have failed, and their errors were neither read nor raised before.
             ListenerFailed: A rebalance listener has raised, and its consumer has not reported it.
         """
         closing, caller = self._begin_closing(), asyncio.current_task()
@@ -159,12 +158,12 @@ class Client:
                 closing.cancel()
                 await wait_until_closed(closing, cluster=self._cluster)
             raise
-        self._raise_unseen_listener_errors()
+        self._raise_unseen_errors()
 
-    def _raise_unseen_listener_errors(self) -> None:
+    def _raise_unseen_errors(self) -> None:
         for consumer in self._consumers:
             if isinstance(consumer, GroupConsumer):
-                consumer._raise_unseen_listener_error()
+                consumer._raise_unseen_errors()
 
     @property
     def _final_flushes(self) -> list[FinalFlush]:
@@ -223,7 +222,7 @@ class Client:
         partitioner: str = "",
         transactional_id: str | bytes | None = None,
         transaction_timeout_ms: int | timedelta = 60_000,
-        raise_errors: bool = False,
+        raise_errors: bool = True,
         key_serializer: Serializer[K] | None = None,
         value_serializer: Serializer[V] | None = None,
     ) -> Producer[K, V]:
@@ -245,8 +244,9 @@ class Client:
             partitioner: A partitioner name. The default is the topic's.
             transactional_id: Makes the producer transactional, and fences earlier producers with this id.
             transaction_timeout_ms: The time from a transaction's first write until the brokers abort it.
-            raise_errors: Make `flush` and a normal end wait for every outcome, and raise `DeliveryFailed` if records
-                have failed. Set this unless you check the result of each send.
+            raise_errors: False chooses best effort: a failure that the application has not read is only logged, instead
+                of being raised by `flush` and closing and stopping the client's groups and queues. A transaction always
+                raises.
             key_serializer: A codec, or a function that converts a key to bytes. It is not called for None.
             value_serializer: The same for values.
 
@@ -276,8 +276,7 @@ class Client:
         return self._producer(settings, RecordSerializer.of(key_serializer, value_serializer))
 
     def _producer(self, settings: ProducerSettings, serializer: RecordSerializer | None) -> Producer[Any, Any]:
-        new_producer = RaisingProducer if settings.raise_errors else Producer
-        producer: Producer[Any, Any] = new_producer(self._require_open_cluster(), settings, serializer)
+        producer: Producer[Any, Any] = Producer(self._require_open_cluster(), settings, serializer)
         self._producers = [*(p for p in self._producers if not p._writer.has_ended), producer]
         return producer
 

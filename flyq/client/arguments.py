@@ -18,7 +18,6 @@ from ssl import SSLContext
 from types import UnionType
 from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
-from flyq.client.events import log
 from flyq.model.errors import InvalidName, InvalidRecord, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.timestamps import seconds_problem
@@ -105,11 +104,10 @@ def check_records(records: object) -> None:
             f"records must be a list of records, not {type(records).__name__}; pass its rows: "
             'to_dict("records") in pandas, to_dicts() in Polars, or to_pylist() in Arrow'
         )
-    # A mapping is probably a mistake, but it is an iterable of values, so it causes only a warning.
-    if isinstance(records, Mapping):
-        log.warning(
-            "send_many was given a dict: it sends each dict key as a record's value, and ignores the dict's values; "
-            "pass list(records.items()) to send keyed records"
+    if isinstance(records, Mapping):  # iterating would yield only its keys
+        raise UsageError(
+            "records must be a list of records, not a dict; pass list(records.items()) to send keyed records, or "
+            "[records] to send the dict as one value"
         )
 
 

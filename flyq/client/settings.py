@@ -96,7 +96,7 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
     partitioner: str = ""
     transactional_id: bytes | None = None
     transaction_timeout_ms: int = 60_000
-    raise_errors: bool = False
+    raise_errors: bool = True
     has_explicit_delivery_timeout: bool | None = None
     """Whether the application chose `delivery_timeout_ms`. With None, any value other than the default counts."""
 
@@ -114,6 +114,11 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
         self._check_transactions()
         self._check_idempotence()
 
+    @property
+    def reports_failures(self) -> bool:
+        """Whether unread failures are raised and stop commits. A transaction raises its own failures."""
+        return self.raise_errors and self.transactional_id is None
+
     def _check_transactions(self) -> None:
         if type(self.transaction_timeout_ms) is not int or not 1 <= self.transaction_timeout_ms < 2**31:
             raise UsageError(
@@ -127,8 +132,6 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
             raise UsageError(f"transactional_id needs acks='all', not {self.acks!r}")
         if self.enable_idempotence is False:
             raise UsageError("transactional_id cannot be combined with enable_idempotence=False")
-        if self.raise_errors:
-            raise UsageError("transactional_id cannot be combined with raise_errors; a failed transaction raises")
 
     def _check_idempotence(self) -> None:
         if self.enable_idempotence not in (None, True, False):

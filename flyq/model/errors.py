@@ -466,7 +466,7 @@ class ListenerFailed(ClientError, code=132):
 
 
 class DeliveryFailed(ClientError, code=133):
-    """Records failed. With a producer's raise_errors=True, details["records"] is their number."""
+    """Records failed, and the application has not read their errors. details["records"] is their number."""
 
 
 # -- users and tokens: from 150 -------------------------------------------------------------------------

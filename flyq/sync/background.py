@@ -20,6 +20,7 @@ from flyq.sync.callbacks import Callbacks
 from flyq.sync.child_exit import at_child_exit
 from flyq.sync.connection import Connection, open_connections
 from flyq.sync.deadline import Waiter, limit_each_wait
+from flyq.sync.exit_status import fail_at_exit
 from flyq.sync.log_locks import prepare_to_wait
 
 _DEFAULT_CLOSE_SECONDS = 5.0
@@ -110,7 +111,11 @@ class _ExitHandler:
 
     def __del__(self) -> None:
         if self._closes and self._pid == os.getpid():
+            clients = [each for each in open_connections.copy() if each.background is running()]
             _shut_down()
+            flushes = [flush for client in clients for flush in client.final_flushes]
+            if any(flush.has_failures_to_raise for flush in flushes):
+                fail_at_exit()
 
 
 def _for_all_clients(method: Callable[[Connection], Awaitable[None]]) -> float:

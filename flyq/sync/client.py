@@ -121,14 +121,14 @@ class Client:
         A forked child closes only the connections that it opened.
 
         Raises:
-            DeliveryFailed: Records of a producer with `raise_errors` have failed.
+            DeliveryFailed: Records have failed, and their errors were neither read nor raised before.
             ListenerFailed: A rebalance listener has raised, and its consumer has not reported it.
         """
         self._closed = True
         if (connection := self._connections.get(running())) is not None:
             with closing_producers(connection.final_flushes):
                 connection.close_part(connection.finish)
-            connection.inner._raise_unseen_listener_errors()
+            connection.inner._raise_unseen_errors()
 
     @property
     def admin(self) -> Admin:
@@ -153,7 +153,7 @@ class Client:
         partitioner: str = "",
         transactional_id: str | bytes | None = None,
         transaction_timeout_ms: int | timedelta = 60_000,
-        raise_errors: bool = False,
+        raise_errors: bool = True,
         key_serializer: Serializer[K] | None = None,
         value_serializer: Serializer[V] | None = None,
     ) -> Producer[K, V]:

@@ -38,7 +38,7 @@ if TYPE_CHECKING or accelerator.ENABLED:
 class Delivery:
     """The thread-safe result of sending one record. A timeout while waiting does not cancel the send."""
 
-    __slots__ = ("_claim", "_error", "_headers", "_inbox", "_inner", "_key", "_origin", "_partition", "_size",
+    __slots__ = ("_claim", "_headers", "_inbox", "_inner", "_key", "_partition", "_size",
                  "_tell", "_timestamp", "_topic", "_value", "_waiters")  # fmt: skip
 
     def __init__(
@@ -54,10 +54,8 @@ class Delivery:
     ) -> None:
         self._inbox, self._size, self._topic, self._partition = inbox, size, topic, partition
         self._value, self._key, self._headers, self._timestamp = value, key, headers, timestamp
-        self._origin = inbox.writer.accumulator.origin()
-        # The asyncio producer's own delivery for this record. It is set when the producer takes the record.
+        # The asyncio producer's own delivery for this record. It is set when the record leaves the inbox.
         self._inner: batch.Delivery | None = None
-        self._error: FlyqError | None = None
         self._tell: list[Callable[[], None]] | None = None  # completion callbacks; `_records.pyx` uses this name
         self._waiters: list[ref[Waiter]] | None = None
         # Set if the sender waits and may withdraw the record. The item is the wait, and whether it is for the result.
@@ -69,7 +67,7 @@ class Delivery:
     def done(self) -> bool:
         """Whether the record has been acknowledged or has failed."""
         inner = self._inner
-        return inner.done if inner is not None else self._error is not None
+        return inner is not None and inner.done
 
     def result(self, timeout: float | timedelta | None = None) -> RecordMetadata:
         """Wait for the record to be acknowledged.
@@ -107,9 +105,17 @@ class Delivery:
         if not self.done:
             self._wait(to_seconds(timeout))
         self._inbox.background.callbacks.catch_up()
-        if self._inner is not None:
-            return self._inner.exception()
-        return None if self._error is None else batch.copy_without_traceback(self._error)  # each caller gets its own
+        assert self._inner is not None
+        return self._inner.exception()
+
+    def _peek(self) -> RecordMetadata | FlyqError:
+        """Return the outcome of a completed delivery. A failure stays unread."""
+        assert self._inner is not None
+        return self._inner._peek()
+
+    def _dismiss(self) -> None:
+        """Count a failure as read, now or when it happens, because the sender already treats the send as failed."""
+        self._notify(self._read)
 
     def add_done_callback(self, callback: Callable[[Delivery], object]) -> None:
         """Register a completion callback. If the delivery is already complete, call it now in this thread.
@@ -163,14 +169,23 @@ class Delivery:
     def _wake_waiters(self) -> None:
         for reference in self._waiters or ():
             if (waiter := reference()) is not None:
-                waiter.wake()
+                self._give_outcome(waiter)
+
+    def _give_outcome(self, waiter: Waiter) -> None:
+        """Wake a thread that waits for the result. Its failure is read at once, or another flush could raise it."""
+        self._read()
+        waiter.wake()
+
+    def _read(self) -> None:
+        assert self._inner is not None
+        self._inner.exception()
 
     def _pass_to_producer(self, writer: Writer | TransactionalWriter, *, is_awaited: bool) -> None:
         """Pass the record to the producer. Raises only `BufferFull`; any other error fails the delivery."""
         size = self._size - batch.EMPTY_SIZE
         try:
             inner = writer.send_or_defer(
-                self._topic, self._value, self._key, self._headers, size, self._partition, self._timestamp, self._origin
+                self._topic, self._value, self._key, self._headers, size, self._partition, self._timestamp
             )
         except BufferFull:
             raise
@@ -182,7 +197,7 @@ class Delivery:
         except APPLICATION_ERRORS as error:  # any escaping error would block the later records forever
             self._fail(UsageError(f"the record cannot be sent: {error!r}"))
             return
-        self._value, self._key, self._headers, self._origin, self._inner = None, None, b"", None, inner
+        self._value, self._key, self._headers, self._inner = None, None, b"", inner
         callbacks, self._tell = self._tell, None
         for callback in callbacks or ():
             self._when_done(callback)
@@ -192,9 +207,9 @@ class Delivery:
     def _fail(self, error: FlyqError) -> None:
         """Fail a record that never reached the producer."""
         self._value, self._key, self._headers = None, None, b""
-        self._inbox.writer.failures.add(1, error, self._origin)
-        self._origin = None
-        self._error = batch.copy_without_traceback(error)  # a traceback would form a cycle with this object
+        failed = batch.Batch.failed(self._topic, 1, error)
+        self._inbox.writer.failures.add(failed)
+        self._inner = batch.Delivery(failed, 0)
         callbacks, self._tell = self._tell, None
         for callback in callbacks or ():
             callback()
@@ -202,8 +217,6 @@ class Delivery:
     def _when_done(self, callback: Callable[[], None]) -> None:
         if self._inner is not None:
             self._inner.add_done_callback(lambda _: callback())
-        elif self._error is not None:
-            callback()
         else:
             self._tell = [*(self._tell or ()), callback]
 
@@ -246,6 +259,8 @@ class Inbox:
         if not isinstance(writer, Writer) and not hasattr(self.handoff, "appender"):
             self.handoff = None  # an editable install's older accelerator cannot follow an abort
         writer.sender.load_check_interval = _SEND_RATE_CHECK_SECONDS
+        if isinstance(writer, Writer) and writer.settings.reports_failures:
+            writer._cluster.outputs.flushes[writer] = self.flush  # a commit must also wait for the queued records
 
     @property
     def waiting_bytes(self) -> int:
@@ -364,7 +379,7 @@ class Inbox:
         except Exception as error:  # even after a defect, closing must not report success
             count = sum(isinstance(entry, Delivery) for entry in self._entries.copy())
             count += 0 if self.handoff is None else self.handoff.in_blocks
-            self.writer.failures.add(count, UsageError(f"the record cannot be sent: {error!r}"), None)
+            self.writer.failures.add(batch.Batch.failed("", count, UsageError(f"the record cannot be sent: {error!r}")))
 
     def process(self) -> None:
         """Pass the queued records to the producer, in steps, until none is left. Further calls are harmless."""
@@ -425,7 +440,7 @@ class Inbox:
                 return True
             entry._claim = None
             if for_result:
-                entry._when_done(waiter.wake)
+                entry._when_done(partial(entry._give_outcome, waiter))
         try:
             if error is None:
                 entry._pass_to_producer(self.writer, is_awaited=for_result or entry._waiters is not None)

@@ -10,7 +10,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Protocol
 
 from flyq.client.arguments import checked, to_ms
-from flyq.client.producer.origins import Origin
 from flyq.client.producer.producer import NOT_TRANSACTIONAL
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.producer.results import SendResults
@@ -54,8 +53,6 @@ class Producer(Generic[K, V]):
     def __init__(self, client: ProducerOwner, settings: ProducerSettings, serializer: RecordSerializer | None) -> None:
         self._client = client  # keeps the client alive, because a garbage-collected client is closed
         self._settings = settings
-        if settings.raise_errors:  # the writer may not exist until a handler is running
-            Origin.is_needed = True
         # A transactional writer serializes by itself, because a failure must abort the transaction.
         self._serializer = serializer if settings.transactional_id is None else None
         self._transaction_serializer = serializer
@@ -299,6 +296,11 @@ class Producer(Generic[K, V]):
         if (writer := self._own_writer) is not None:
             writer.flush(to_ms(timeout_ms))
 
+    def _wait_for_outcomes(self, timeout_ms: int | timedelta | None) -> None:
+        """Like `flush`, but raise no failure."""
+        if (writer := self._own_writer) is not None:
+            writer.wait_for_outcomes(to_ms(timeout_ms))
+
     def _flush_soon(self) -> None:
         """Start a flush without waiting for it. An event loop may call this."""
         if (writer := self._own_writer) is not None:
@@ -312,10 +314,10 @@ class Producer(Generic[K, V]):
 
         Args:
             timeout_ms: The time limit, or `None` for the client's `close_timeout_ms`. If neither is set, delivery
-                continues while brokers respond.
+                continues until each record has an outcome.
 
         Raises:
-            DeliveryFailed: Only with `raise_errors`: records have failed, as for `flush`.
+            DeliveryFailed: Records have failed, and their errors were neither read nor raised before.
         """
         if (writer := self._own_writer) is None:
             self._closed = True

@@ -15,15 +15,15 @@ from typing import Any
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.final_flush import closing_producers
-from flyq.client.producer.origins import current_owner, send_for
 from flyq.client.producer.results import SendResults
+from flyq.client.producer.timestamps import check_send_timestamp
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, as_sequence
 from flyq.host.clock import SystemClock
 from flyq.host.concurrency import threads
 from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
 from flyq.model.limits import MIB
-from flyq.records.builder import check_timestamp, record_size
+from flyq.records.builder import record_size
 from flyq.sync.boundary import Call
 from flyq.sync.connection import Connection
 from flyq.sync.deadline import seconds_left
@@ -95,19 +95,19 @@ class BlockingWriter:
         # `EMPTY_SIZE` is the size of a batch without records: the record may need a batch of its own.
         size = record_size(key, value, None) + EMPTY_SIZE
         encoded, header_size = encode_headers(headers) if headers else (b"", 0)
-        stamp = _wall_ms() if timestamp is None else check_timestamp(timestamp)
+        stamp = _wall_ms() if timestamp is None else check_send_timestamp(timestamp)
         return Delivery(self._inbox, size + header_size, topic, value, key, encoded, partition, stamp)
 
     def send_many(self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare) -> SendResults:
         async def send() -> SendResults:
             await self._inbox.drain()
-            return await send_for(origin, self._inner.send_many, topic, prepared, partition, as_sequence)
+            return await self._inner.send_many(topic, prepared, partition, as_sequence)
 
         def explain(message: str) -> str:
             return self._inner.explain_pending(f"{message}; some of the records for {topic} may still be delivered")
 
         self._check_open()
-        prepared, origin = prepare(records), self._inner.accumulator.origin()
+        prepared = prepare(records)
         return Call(self.background, send, "send_many()", explain).get()
 
     def room(self, size: int) -> None:
@@ -121,10 +121,10 @@ class BlockingWriter:
             raise TimeoutError("room() timed out waiting for delivery callbacks")
 
     def flush(self, timeout_ms: int | None) -> None:
-        with self._inner.failures.raising(current_owner()):
-            self._flush(timeout_ms)
+        self.wait_for_outcomes(timeout_ms)
+        self._inner.failures.raise_in_thread()
 
-    def _flush(self, timeout_ms: int | None) -> None:
+    def wait_for_outcomes(self, timeout_ms: int | None) -> None:
         async def flush() -> bool:
             with suppress(TimeoutError):
                 async with asyncio.timeout(seconds):

@@ -10,6 +10,7 @@ from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.member import PartitionKey
 from flyq.client.group.membership import CommitIdentity
 from flyq.client.group.offsets import as_commit_partition, send_commit
+from flyq.client.output_gate import OutputGate
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import (
     ClientClosed,
@@ -45,6 +46,7 @@ class Committer:
         cluster: Cluster,
         group: bytes,
         get_identity: Callable[[Mapping[PartitionKey, int]], CommitIdentity],
+        gate: OutputGate,
         *,
         is_member: bool,
     ) -> None:
@@ -57,6 +59,7 @@ class Committer:
         self._cluster = cluster
         self._group = group
         self._get_identity = get_identity
+        self._gate = gate
         self._is_member = is_member
         self._loop = asyncio.get_running_loop()
         self._next_offsets: dict[AssignedPartition, OffsetAndMetadata] = {}
@@ -67,8 +70,8 @@ class Committer:
     async def commit(self, offsets: CommitOffsets) -> Outcome:
         """Commit offsets, and return each partition's error or None.
 
-        Offsets submitted while a commit is in flight are coalesced; the last for each partition wins. A request takes
-        at most `request_timeout_ms` once it is sent. Cancelling the call is safe.
+        Offsets submitted while a commit is in flight are coalesced; the last for each partition wins. A request waits
+        for the client's earlier sends, and then takes at most `request_timeout_ms`. Cancelling the call is safe.
         """
         if self.redirect is not None:
             await self.redirect()
@@ -83,9 +86,8 @@ class Committer:
     async def _commit_starts(self, partitions: Iterable[AssignedPartition]) -> None:
         """Commit where reading began in those without an offset, whose next owner could start at the log end."""
         await self.wait_until_idle()
-        new = [owned for owned in partitions if owned.committed is None and owned.rewind_offset >= 0]
-        if new:
-            await self._submit({owned: OffsetAndMetadata(owned.rewind_offset) for owned in new})
+        if starts := _starts_of(partitions):
+            await self._submit(starts)
 
     async def _submit(self, offsets: CommitOffsets) -> Outcome:
         for owned, offset in offsets.items():
@@ -126,13 +128,24 @@ class Committer:
             batch, future = self._next_offsets, self._next_outcome
             self._next_offsets, self._next_outcome, self._in_flight_outcome = {}, None, future
             try:
-                outcome: Outcome = {}
-                entries = list(batch.items())
-                for start in range(0, len(entries), MAX_COMMIT_ENTRIES):
-                    outcome.update(await self._send(dict(entries[start : start + MAX_COMMIT_ENTRIES])))
-                future.set_result(outcome)
+                future.set_result(await self._send_after_output(batch))
             except FlyqError as error:
                 future.set_exception(error)
+
+    async def _send_after_output(self, batch: CommitOffsets) -> Outcome:
+        """The offsets were chosen before this call, so the sends that it waits for include their records' output."""
+        advances = any(offset.offset > owned.rewind_offset for owned, offset in batch.items())
+        if advances and (error := await self._gate.check()) is not None:
+            await self._send_all(_starts_of(batch))
+            return dict.fromkeys(batch, error)
+        return await self._send_all(batch)
+
+    async def _send_all(self, batch: CommitOffsets) -> Outcome:
+        outcome: Outcome = {}
+        entries = list(batch.items())
+        for start in range(0, len(entries), MAX_COMMIT_ENTRIES):
+            outcome.update(await self._send(dict(entries[start : start + MAX_COMMIT_ENTRIES])))
+        return outcome
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Fail the in-flight and queued commits if the sending task was cancelled or raised."""
@@ -190,6 +203,12 @@ class Committer:
 
     async def _request_commit(self, identity: CommitIdentity, offsets: CommitOffsets, deadline: float) -> Results:
         return await send_commit(self._cluster, self.request(identity, offsets), deadline)
+
+
+def _starts_of(partitions: Iterable[AssignedPartition]) -> CommitOffsets:
+    """Return where reading began in the partitions that have no committed offset."""
+    new = [owned for owned in partitions if owned.committed is None and owned.rewind_offset >= 0]
+    return {owned: OffsetAndMetadata(owned.rewind_offset) for owned in new}
 
 
 def _commit_error(

@@ -186,6 +186,8 @@ class ConfirmAtCommit(Confirmation):
             self._refuse_commits(error := self._not_acknowledged())
             self._cluster.events.emit("commit_failed", self._cluster.explain(error.message), error="CommitFailed")
         self._offsets.rewind_partitions()
+        for sends in (*self._confirming, *self._finished):
+            TrackedSends.of(sends, 0.0).dismiss()
         await super().end(commit_seconds)  # without an offset, a partition's next owner could start at the log end
 
 

@@ -27,6 +27,7 @@ from flyq.client.group.offsets import (
     store_fallback_starts,
 )
 from flyq.client.group.rebalance import Rebalance
+from flyq.client.output_gate import NOT_COMMITTED, OutputGate
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, RequestTimedOut, UsageError
@@ -88,7 +89,9 @@ class GroupSession:
         self._standalone_seq = 0
         self._closing = False
         self._sends_heartbeats = False
-        self.committer = Committer(cluster, group.group_id, self._standalone_identity, is_member=False)
+        self.gate = OutputGate(cluster.outputs, NOT_COMMITTED)
+        self.gate.on_refusal = self._interrupt_reading
+        self.committer = Committer(cluster, group.group_id, self._standalone_identity, self.gate, is_member=False)
         self._timer: asyncio.Task[None] | None = None
 
     # -- members ---------------------------------------------------------------------------------------------
@@ -113,7 +116,9 @@ class GroupSession:
             rebalance_timeout_ms=self._group.max_poll_interval_ms,
         )
         self.membership = membership = Membership(member, clock, self._forward_events)
-        self.committer = Committer(self._cluster, self._group.group_id, membership.commit_identity, is_member=True)
+        self.committer = Committer(
+            self._cluster, self._group.group_id, membership.commit_identity, self.gate, is_member=True
+        )
         self.rebalance = Rebalance(
             self._cluster, self._fetcher, self._settings, self._group, self.assignments, membership, self.committer,
             self._listener,
@@ -411,12 +416,15 @@ class GroupSession:
         for error in outcome.values():
             if isinstance(error, OffsetConflict):
                 self.conflict = error
-                # End the iteration over fetched records, so that no more are returned before the conflict is raised.
-                for owned in list(self.assignments.processing):
-                    owned.close_cursor()
-                self._fetcher.changed()
+                self._interrupt_reading()
             if error is not None:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
+
+    def _interrupt_reading(self) -> None:
+        """End the iteration over fetched records, so that no more are returned before an error is raised."""
+        for owned in list(self.assignments.processing):
+            owned.close_cursor()
+        self._fetcher.changed()
 
     # -- closing ---------------------------------------------------------------------------------------------
 

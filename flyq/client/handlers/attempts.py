@@ -22,7 +22,6 @@ from typing import Any
 from flyq.client.coroutines import CANCELLED_OPERATION, run_returned
 from flyq.client.events import log
 from flyq.client.handlers.call import Call, Caller, Series, current_call
-from flyq.client.handlers.call_origins import with_origin
 from flyq.client.handlers.callers import ThreadCaller, direct_caller, executor_caller, exit_fork
 from flyq.client.handlers.failure import ExecutorFailed, Failure, assess
 from flyq.client.handlers.sends import TrackedSends, Unconfirmed, close_stored
@@ -115,7 +114,7 @@ class Attempts:
         self._caller = supervision.children or self._new_caller(checked_handler(handler, settings))
         self._warn_if_not_async = settings.concurrency > 1
         self._forks = _forks
-        self.make = with_origin(self._traced if spans.is_on else self._make)
+        self.make = self._traced if spans.is_on else self._make
 
     def _new_caller(self, handler: Callable[..., Any]) -> Caller:
         settings = self._settings
@@ -251,6 +250,8 @@ class Attempts:
         assert call.task is not None
         if _forks != self._forks:
             exit_fork(error)
+        if type(call.sends) is TrackedSends:
+            call.sends.dismiss()
         if call.lost_output is not None:
             self._stop_run(call.lost_output)
         if call.timed_out_at is not None and (threads := list(call.blocking_calls or ())):

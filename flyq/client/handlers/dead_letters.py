@@ -117,7 +117,8 @@ class DeadLetters:
 
     def _send_and_wait(self) -> Write:
         if self._producer is None:
-            self._producer = Producer(self._cluster, ProducerSettings())
+            # Each letter is awaited, and one that is stuck must not delay the commits of other records.
+            self._producer = Producer(self._cluster, ProducerSettings(raise_errors=False))
         return self._producer.send_and_wait
 
     async def _write(

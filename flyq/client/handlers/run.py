@@ -24,7 +24,7 @@ from flyq.client.handlers.default_executor import DefaultExecutor
 from flyq.client.handlers.failure import Failed, Failure, describe
 from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.producer.delivery_errors import active_runs
+from flyq.client.output_gate import OutputGate
 from flyq.client.producer.misuse import stop_current_run
 from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
@@ -66,6 +66,7 @@ class HandlerRun(ABC):
         group_id: bytes,
         handler: Callable[..., Any] | None,
         settings: RunSettings,
+        gate: OutputGate,
         take_next: Callable[[Call], bool] | None = None,
     ) -> None:
         if type(settings.concurrency) is not int or settings.concurrency < 1:
@@ -100,6 +101,9 @@ class HandlerRun(ABC):
         self._aborting = False
         self._default_executor = DefaultExecutor() if self._is_supervised else None
         self._unblocked_at = boot_time()
+        self._gate = gate
+        self._possible_readers: list[ConsumerRecord] | None = None
+        """The records that have been running since the gate refused. Their handlers may still read the failure."""
 
     @abstractmethod
     def _begin_run(self) -> None: ...
@@ -135,8 +139,8 @@ class HandlerRun(ABC):
 
     async def run(self) -> None:
         """Handle records until the run is stopped, is cancelled or fails."""
+        self._gate.raise_if_refused()
         self._begin_run()
-        active_runs.add(self)
         if self._default_executor is not None:
             self._loop.set_default_executor(self._default_executor)
         checks = start_loop("flyq-run-checks", self._check_periodically, on_failure=self._stop_without_committing)
@@ -157,13 +161,13 @@ class HandlerRun(ABC):
                 raise
             finally:
                 checks.cancel()
-                active_runs.discard(self)
                 if remove_sigterm_handler is not None:
                     remove_sigterm_handler()
             while self._closing_tasks:
                 await wait_until_closed(self._closing_tasks.pop(), cluster=self._cluster)
         if self._error is not None:
             raise self._error
+        self._gate.raise_if_refused()
 
     @property
     def shutdown_seconds(self) -> float:
@@ -267,6 +271,22 @@ class HandlerRun(ABC):
             self._unblocked_at = now
         elif self._is_supervised or now - self._unblocked_at >= max(limit, _MIN_HUNG_SECONDS):
             self._stop_as_blocked()
+        self._stop_if_output_failed()
+
+    def _stop_if_output_failed(self) -> None:
+        """End the run once a failed send is still unread after the handlers that could have read it."""
+        if not self._gate.is_refused:
+            self._possible_readers = None
+            return
+        running = list(self._running_records())
+        if self._possible_readers is not None:
+            earlier = set(map(id, self._possible_readers))
+            running = [record for record in running if id(record) in earlier]
+        is_decided = self._possible_readers is not None and not running
+        self._possible_readers = running
+        if is_decided and not self._stopping.is_set():
+            log.warning("the run is stopping, because a send has failed and the application has not read its error")
+            self._stopping.set()
 
     def _on_hung(self, call: Call, failure: Failure) -> None:
         assert call.task is not None

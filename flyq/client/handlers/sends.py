@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from inspect import CORO_CLOSED, CORO_CREATED, CORO_RUNNING, CORO_SUSPENDED, getcoroutinestate
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from flyq.client.arguments import checked, to_ms
 from flyq.client.events import log
 from flyq.client.producer.attempt import AttemptOutput, Send
 from flyq.client.producer.batch import Batch, Delivery
+from flyq.client.producer.failures import failure_of
 from flyq.client.producer.misuse import NOT_AWAITED, misuse
-from flyq.client.producer.producer import marked_as_coroutine_function
-from flyq.client.producer.results import SendResults, batches_of
+from flyq.client.producer.producer import Producer, marked_as_coroutine_function
+from flyq.client.producer.results import SendResults, batches_of, dismiss_parts
 from flyq.client.records import RecordMetadata
 from flyq.host import accelerator
 from flyq.model.errors import FlyqError, UsageError
@@ -44,6 +47,7 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
     _failed_tasks: tuple[asyncio.Task[Any] | None, ...] = ()
     _is_closed: bool = False
     _has_warned: bool = False
+    _is_dismissed: bool = False
     failed_topic: str | None = None
     """The topic of the result whose error `confirm` has raised, if it is known."""
 
@@ -61,10 +65,24 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
             pass
         elif not self._is_closed:
             self._results.append(result)
+        elif self._is_dismissed:
+            _dismiss(result)
         elif not self._has_warned:
             self._has_warned = True
             log.warning(_LATE_SEND)
         return result
+
+    def dismiss(self) -> None:
+        """Count the failures of all sends as read, because the attempt has failed, so its record is not finished."""
+        self._is_dismissed = self._is_closed = True
+        for result in self._results.copy():
+            _dismiss(result)
+
+    def raise_failures(self) -> None:
+        """End a flush. The failures of other attempts are theirs, and must not fail this one."""
+        errors = [error for result in self._results.copy() for error in _errors_of(result)]
+        if errors and self._target.settings.reports_failures:
+            raise failure_of(len(errors), errors[0])
 
     def expect(self, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Coroutine[Any, Any, Any]:
         """Return a coroutine for the send, which the handler must await. Without `kwargs`, `args` is a `Record`."""
@@ -103,8 +121,9 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
                 result = self._results.pop()
                 try:
                     await _confirm(result)
-                except Exception:
+                except BaseException:
                     self.failed_topic = _topic_of(result)
+                    _dismiss(result)
                     raise
                 if self._results and type(result) is Delivery:
                     _drop_stored(self._results)
@@ -171,6 +190,21 @@ def _drop_stored(results: list[Any]) -> None:
                 break
             stored.add(batch)
     results.append(result)
+
+
+def _dismiss(result: Any) -> None:
+    if isinstance(result, SendResults):
+        dismiss_parts(result._parts)
+    elif hasattr(result, "_dismiss"):  # a child process has only stand-ins
+        result._dismiss()
+
+
+def _errors_of(result: Any) -> list[FlyqError]:
+    if isinstance(result, SendResults):
+        outcomes: Iterable[object] = result if result.first_error else ()
+    else:
+        outcomes = [result.exception()] if result.done else ()
+    return [outcome for outcome in outcomes if isinstance(outcome, FlyqError)]
 
 
 def _topic_of(result: Any) -> str | None:
@@ -257,6 +291,14 @@ class TrackedProducer(_Proxy):
     def send_many(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         return self._sends.expect(self._producer.send_many, args, kwargs)
 
+    @checked
+    async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
+        if not isinstance(self._producer, Producer):  # in a child process, the parent's proxy raises
+            await self._producer.flush(timeout_ms)
+            return
+        await self._producer._writer.flush(to_ms(timeout_ms))
+        self._sends.raise_failures()
+
 
 if accelerator.ENABLED:
     TrackedProducer.send = _records.tracked_send(TrackedProducer, TrackedSends)  # type: ignore[method-assign]
@@ -270,3 +312,8 @@ class BlockingTrackedProducer(_Proxy):
 
     def send_many(self, *args: Any, **kwargs: Any) -> Any:
         return self._sends.add(self._producer.send_many(*args, **kwargs))
+
+    @checked
+    def flush(self, timeout_ms: int | timedelta | None = None) -> None:
+        self._producer._wait_for_outcomes(timeout_ms)
+        self._sends.raise_failures()

@@ -4,12 +4,13 @@ from typing import Any, Generic, TypeVar
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.attempt import AttemptOutput, Send, _Topic
 from flyq.client.producer.batch import Batch, Delivery
-from flyq.client.producer.origins import Origin
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.serialization import Record
 
 _D = TypeVar("_D")
+
+REFUSES_SECONDS: bool
 
 def encode_columns(
     run_starts: list[int],
@@ -23,7 +24,6 @@ def buffer_send(
 ) -> Delivery | None: ...
 def only_delivery(sends: Any, /) -> Delivery | None: ...
 def tracked_send(proxy_type: type, sends_type: type) -> Callable[..., Coroutine[Any, Any, Any]]: ...
-def caller_send(raising_type: type) -> Callable[..., Coroutine[Any, Any, Any]]: ...
 
 class PendingSend:
     def try_at_once(self) -> Delivery | None: ...
@@ -40,17 +40,6 @@ class Appender:
     ) -> None: ...
     def send(
         self, name: str, value: object, key: object, headers: object, partition: object, timestamp: object, /
-    ) -> Delivery | None: ...
-    def send_for(
-        self,
-        origin: Origin | None,
-        name: str,
-        value: object,
-        key: object,
-        headers: object,
-        partition: object,
-        timestamp: object,
-        /,
     ) -> Delivery | None: ...
     def send_each(self, sends: list[Send], start: int, stop: int, /) -> int: ...
     def extend(

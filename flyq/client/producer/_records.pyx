@@ -24,7 +24,7 @@ import inspect
 import sys
 
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
-from flyq.client.producer import origins
+from flyq.model import timestamps as timestamp_rules
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 from flyq.records import builder, header
 from flyq.records.message import Message
@@ -33,9 +33,7 @@ cdef extern from *:
     """
     #include <time.h>
     #define ALLOCATE(type) (((PyTypeObject *)(type))->tp_alloc((PyTypeObject *)(type), 0))
-    #define CURRENT_CONTEXT() ((void *)PyThreadState_Get()->context)
     #define SET_COROUTINE_FLAG(code) (((PyCodeObject *)(code))->co_flags |= CO_COROUTINE)
-    #define VECTORCALL(function) ((vectorcallfunc *)((char *)(function) + Py_TYPE(function)->tp_vectorcall_offset))
     static inline int64_t wall_ms(void) {
         struct timespec now;
         timespec_get(&now, TIME_UTC);
@@ -44,10 +42,6 @@ cdef extern from *:
     """
     object ALLOCATE(object type)
     void SET_COROUTINE_FLAG(object code)
-    void* CURRENT_CONTEXT()
-    ctypedef object (*vectorcallfunc)(object function, PyObject* const* args, size_t count, PyObject* names)
-    vectorcallfunc* VECTORCALL(object function)
-    object PyObject_Vectorcall(object function, PyObject* const* args, size_t count, PyObject* names)
     int64_t wall_ms()
     Py_ssize_t Py_REFCNT(object instance)
     int PyByteArray_Resize(object array, Py_ssize_t size) except -1
@@ -74,6 +68,8 @@ cdef Py_ssize_t EMPTY_SIZE = header.HEADER_SIZE + builder.BODY_OVERHEAD
 cdef Py_ssize_t PER_RECORD = builder.record_size(None, None, None)
 cdef Py_ssize_t MAX_HEADERS = MAX_HEADERS_PER_RECORD
 cdef int64_t LARGEST_TIMESTAMP = builder.LARGEST_TIMESTAMP
+cdef int64_t SECONDS_START = timestamp_rules.SECONDS_START, SECONDS_END = timestamp_rules.SECONDS_END
+REFUSES_SECONDS = True  # `Writer` recognizes a build from older source by its absence
 
 
 # -- encoding -------------------------------------------------------------------------------------------------
@@ -200,9 +196,14 @@ cdef inline bint put_header(Checked* record, name, value) except -1:
     return True
 
 
+cdef inline bint is_ordinary_time(int64_t ms) noexcept:
+    """Whether a timestamp is valid and cannot be in seconds."""
+    return SECONDS_END <= ms <= LARGEST_TIMESTAMP or 0 <= ms <= SECONDS_START
+
+
 cdef bint check(Checked* record, key, value, headers, timestamp) except -1:
     """Validate a record and encode its headers. No Python code runs meanwhile, so the headers cannot change."""
-    if length(key) < 0 or length(value) < 0 or not 0 <= natural(timestamp) <= LARGEST_TIMESTAMP:
+    if length(key) < 0 or length(value) < 0 or not is_ordinary_time(natural(timestamp)):
         return False
     record.size = PER_RECORD + length(key) + length(value)
     record.used = 0
@@ -266,7 +267,7 @@ cdef Slot BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECO
 cdef Slot SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
 cdef Slot BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
 cdef object sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api
-cdef Slot ORIGIN, ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
+cdef Slot RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
 cdef object kafka_key_hash, enclosing_transactions
 cdef Py_ssize_t send_overhead, turn_bytes
 
@@ -277,7 +278,7 @@ cdef int find_slots() except -1:
     global SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
     global BUFFER, SENT, SENT_SIZE, UNSTARTED, UNCHECKED
     global sticky_key_hash, key_hash, current_output, complete_send, plain_send, tracing_api, send_overhead
-    global ORIGIN, ORIGINS, RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
+    global RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL, PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS
     global kafka_key_hash, turn_bytes, enclosing_transactions
     from flyq.client.producer import attempt, producer, queues, transaction
     from flyq.client.producer.accumulator import Accumulator
@@ -288,7 +289,6 @@ cdef int find_slots() except -1:
     sticky_key_hash, key_hash, kafka_key_hash, turn_bytes = StickyKeyHash, KeyHash, KafkaKeyHash, queues.STICKY_BYTES
     RUN_END, STICKY, STICKY_FROM, STICKY_TOTAL = slots(TopicQueues, "run_end _sticky _sticky_from _sticky_total")
     PARTITION, CLOSED_BYTES, STICKY_BYTES, SKIPS = slots(PartitionQueue, "partition closed_bytes sticky_bytes skips")
-    ORIGIN, ORIGINS = slots(Batch, "origin origins")
     BUFFERED, APPENDED = slots(Accumulator, "buffered appended")
     QUEUES, COUNT, PARTITIONER, RUN = slots(TopicQueues, "queues count partitioner run")
     BATCH_LIMIT, RECORD_LIMIT = slots(TopicQueues, "batch_limit record_limit")
@@ -331,7 +331,7 @@ cpdef buffer_send(attempt, dict topics, tuple record, Py_ssize_t overhead):
     limit, partitions, delivery = <tuple>topic
     if partition is not None and not 0 <= natural(partition) < natural(partitions):
         return None
-    if timestamp is not None and not 0 <= natural(timestamp) <= LARGEST_TIMESTAMP:
+    if timestamp is not None and not is_ordinary_time(natural(timestamp)):
         return None
     if headers is not None:
         if type(headers) is not tuple and type(headers) is not list:
@@ -435,9 +435,6 @@ cdef object next_turn(topic, queue, int64_t open_bytes, int64_t limit):
     return following
 
 
-cdef object context_origin = origins.context_origin
-
-
 @cython.final
 cdef class Appender:
     """`Accumulator.append` for the open `topics`. `open_batch(queue)` starts a batch.
@@ -452,27 +449,12 @@ cdef class Appender:
     cdef dict topics
     cdef int64_t buffer_memory
     cdef Py_ssize_t index  # of the last record in its batch
-    cdef bint tracks_origins
-    cdef object last_origin
-    cdef void* last_context  # only compared
 
     def __cinit__(self, machine, dict topics not None, open_batch):
         if INDEX is None:
             find_slots()
         self.machine, self.topics, self.open_batch = machine, topics, open_batch
         self.buffer_memory = int(min(machine.buffer_memory, 2**62))
-        self.tracks_origins = machine.tracks_origins
-
-    cdef inline object origin(self):
-        """See `Accumulator.origin`. Each thread and task has its own context, which is cheaper to recognize."""
-        if not self.tracks_origins:
-            return None
-        origin = get_value(context_origin)
-        if origin is None or origin is not self.last_origin or CURRENT_CONTEXT() != self.last_context:
-            origin = origins.current_origin()
-            previous = self.last_origin  # freed only on return, because a finalizer lets other threads run
-            self.last_origin, self.last_context = origin, CURRENT_CONTEXT()
-        return origin
 
     cdef object route(self, topic, key, partition, int64_t limit):
         cdef list queues = QUEUES.get(topic)
@@ -495,7 +477,7 @@ cdef class Appender:
         return queues[partitioner.for_key(key, count)]
 
     cdef object append(
-        self, topic, key, value, const char* headers, Py_ssize_t used, int64_t size, timestamp, partition, origin
+        self, topic, key, value, const char* headers, Py_ssize_t used, int64_t size, timestamp, partition
     ):
         """Return the record's batch, or None if it was not appended."""
         if size + EMPTY_SIZE > min(RECORD_LIMIT.number(topic), self.buffer_memory - BUFFERED.number(self.machine)):
@@ -511,16 +493,13 @@ cdef class Appender:
         if batch is None or SIZE.number(batch) > limit:
             batch = self.open_batch(queue)
         self.index = add_to_batch(batch, key, value, headers, used, timestamp, partition is not None)
-        if origin is not None and origin is not ORIGIN.get(batch):
-            (<dict?>ORIGINS.get(batch))[self.index] = origin
-            ORIGIN.set(batch, origin)
         SIZE.add(batch, size)
         BUFFERED.add(self.machine, size)
         APPENDED.add(self.machine, 1)
         return batch
 
-    cdef inline object append_checked(self, topic, key, value, Checked* record, timestamp, partition, origin):
-        return self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition, origin)
+    cdef inline object append_checked(self, topic, key, value, Checked* record, timestamp, partition):
+        return self.append(topic, key, value, record.headers, record.used, record.size, timestamp, partition)
 
     cdef inline object delivery(self, batch):
         made = ALLOCATE(BATCH.owner)
@@ -530,13 +509,7 @@ cdef class Appender:
 
     cpdef send(self, name, value, key, headers, partition, timestamp):
         """Append a record and return its delivery, or None."""
-        return self.send_for(None, name, value, key, headers, partition, timestamp)
-
-    cpdef send_for(self, origin, name, value, key, headers, partition, timestamp):
-        """Like `send`. `origin` defaults to the caller's."""
         cdef Checked record
-        if origin is None:
-            origin = self.origin()
         if natural(self.now_ms) != wall_ms():
             return None
         if timestamp is None:
@@ -544,14 +517,13 @@ cdef class Appender:
         topic = self.topics.get(name) if isinstance(name, str) else None
         if topic is None or not check(&record, key, value, headers, timestamp):
             return None
-        batch = self.append_checked(topic, key, value, &record, timestamp, partition, origin)
+        batch = self.append_checked(topic, key, value, &record, timestamp, partition)
         return None if batch is None else self.delivery(batch)
 
     def send_each(self, list sends not None, Py_ssize_t start, Py_ssize_t stop, /):
         """Like `send(*item)` for `sends[start:stop]`. Return the index of the first that was not appended."""
         cdef Checked record
         cdef Py_ssize_t at
-        origin = self.origin()
         for at in range(start, stop):
             name, value, key, headers, partition, timestamp = <tuple?>sends[at]
             prefetch_sends(sends, at)
@@ -562,14 +534,13 @@ cdef class Appender:
             topic = self.topics.get(name) if isinstance(name, str) else None
             if topic is None or not check(&record, key, value, headers, timestamp):
                 return at
-            if self.append_checked(topic, key, value, &record, timestamp, partition, origin) is None:
+            if self.append_checked(topic, key, value, &record, timestamp, partition) is None:
                 return at
         return stop
 
     def extend(self, topic, records, partition, now_ms, list batches not None, list indexes not None, /):
         """Append `records[len(batches):]` until one is not accepted. Record the batch and index of each."""
         cdef Checked record
-        origin = self.origin()
         while len(batches) < len(records):
             item = records[len(batches)]
             key = headers = timestamp = None
@@ -585,7 +556,7 @@ cdef class Appender:
                 timestamp = now_ms
             if not check(&record, key, value, headers, timestamp):
                 return
-            batch = self.append_checked(topic, key, value, &record, timestamp, partition, origin)
+            batch = self.append_checked(topic, key, value, &record, timestamp, partition)
             if batch is None:
                 return
             batches.append(batch)
@@ -616,68 +587,6 @@ cdef class PendingSend:
     """A call of `send`, which `attempt.complete_send` carries out when it is awaited."""
 
 
-@cython.final
-@cython.internal
-@cython.no_gc
-cdef class CallerSend(PendingSend):
-    cdef object producer, origin, topic, value, key, headers, partition, timestamp
-    cdef Appender appender
-
-    def try_at_once(self):
-        """See the start of `Producer.send`."""
-        if (serializer := SERIALIZER.get(self.producer)) is not None:
-            self.key, self.value = serializer.key(self.key), serializer.value(self.value)
-        if not OWNER.get(self.producer).verified:
-            return None
-        return self.appender.send_for(
-            self.origin, self.topic, self.value, self.key, self.headers, self.partition, self.timestamp
-        )
-
-    def in_python(self):
-        record = (self.topic, self.value, self.key, self.headers, self.partition, self.timestamp)
-        return self.producer._send_serialized(record, self.origin)
-
-
-cdef Slot SEND_APPENDER, SERIALIZER, OWNER
-cdef object base_producer = None, raising_send = None, python_raising_send = None
-cdef vectorcallfunc parse_and_send
-
-
-cdef object route_send(object function, PyObject* const* args, size_t count, PyObject* names):
-    """Run before the arguments of `send` are parsed, so that a mock or wrapper gets exactly those of the caller."""
-    if base_producer.send is not plain_send:
-        return PyObject_Vectorcall(python_raising_send, args, count, names)
-    return parse_and_send(function, args, count, names)
-
-
-cdef inline bint is_plain_send(function) except -1:
-    return function is plain_send or (function is raising_send and base_producer.send is plain_send)
-
-
-def caller_send(raising_type):
-    """Return a replacement for `RaisingProducer.send`."""
-    global base_producer, raising_send, python_raising_send, parse_and_send, SEND_APPENDER, SERIALIZER, OWNER
-    SEND_APPENDER, SERIALIZER, OWNER = slots(raising_type, "_send_appender _serializer _owner")
-    python_send = raising_type.send
-
-    def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
-        require_topic(topic)
-        cdef Appender appender = SEND_APPENDER.get(self)
-        if appender is None:
-            return python_send(self, topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
-        cdef CallerSend pending = CallerSend.__new__(CallerSend)
-        pending.producer, pending.appender, pending.origin = self, appender, appender.origin()
-        pending.topic, pending.value, pending.key = topic, value, key
-        pending.headers, pending.partition, pending.timestamp = headers, partition, timestamp
-        return complete_send(pending)
-
-    base_producer, raising_send = raising_type.__base__, marked_as_coroutine_function(send)
-    python_raising_send, parse_and_send = python_send, VECTORCALL(send)[0]
-    assert parse_and_send != NULL, "Cython's functions support the vectorcall protocol"
-    VECTORCALL(send)[0] = route_send
-    return send
-
-
 cdef Slot PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED, FAILED_TASKS
 
 
@@ -689,7 +598,7 @@ cdef class TrackedSend(PendingSend):
 
     def try_at_once(self):
         """See the start of `Producer.send`, and `TrackedSends._send`."""
-        if not PyMethod_Check(self.method) or not is_plain_send(<object>PyMethod_GET_FUNCTION(self.method)):
+        if not PyMethod_Check(self.method) or <object>PyMethod_GET_FUNCTION(self.method) is not plain_send:
             return None
         producer = <object>PyMethod_GET_SELF(self.method)
         cdef Appender appender = producer._send_appender
@@ -850,7 +759,6 @@ cdef struct Queued:
     PyObject* key
     PyObject* partition
     PyObject* timestamp
-    PyObject* origin
     PyObject* delivery  # NULL once the caller is known to have discarded it
     int64_t size  # as the synchronous `Delivery._size`
     int headers_at, headers_size
@@ -867,7 +775,6 @@ cdef inline void release(Queued* record) noexcept:
     Py_XDECREF(record.key)
     Py_XDECREF(record.partition)
     Py_XDECREF(record.timestamp)
-    Py_XDECREF(record.origin)
     Py_XDECREF(record.delivery)
 
 
@@ -918,7 +825,7 @@ cdef class Handoff:
     cdef public Appender appender  # never None; a transactional producer has a new one after each abort
     cdef Slot taken_bytes, idle_period, woken_period, closed
     # The slots of the synchronous `Delivery`: `owner` is `_inbox`, and `tell` is its list of completion callbacks.
-    cdef Slot owner, size, topic, value, key, headers, partition, timestamp, inner, error, waiters, tell, claim, origin
+    cdef Slot owner, size, topic, value, key, headers, partition, timestamp, inner, waiters, tell, claim
 
     def __cinit__(self, inbox, type delivery not None, Appender appender not None):
         self.inbox, self.appender, self.entries = inbox, appender, inbox._entries
@@ -929,15 +836,14 @@ cdef class Handoff:
         self.idle_period, self.woken_period = slots(type(inbox), "_idle_period _woken_period")
         self.owner, self.size, self.topic, self.value = slots(delivery, "_inbox _size _topic _value")
         self.key, self.headers, self.partition, self.timestamp = slots(delivery, "_key _headers _partition _timestamp")
-        self.inner, self.error, self.waiters, self.tell = slots(delivery, "_inner _error _waiters _tell")
-        self.claim, self.origin = slots(delivery, "_claim _origin")
+        self.inner, self.waiters, self.tell = slots(delivery, "_inner _waiters _tell")
+        self.claim = Slot(delivery, "_claim")
 
     cdef object new_delivery(self):
         made = ALLOCATE(self.owner.owner)
         PyObject_GC_UnTrack(<void*>made)  # safe, because a completed delivery is in no reference cycle
         self.owner.set(made, self.inbox)
         self.inner.set(made, None)
-        self.error.set(made, None)
         self.waiters.set(made, None)
         self.tell.set(made, None)
         self.claim.set(made, None)
@@ -970,7 +876,6 @@ cdef class Handoff:
         if not check(&record, key, value, headers, timestamp):
             return None
         cdef int64_t size = record.size + EMPTY_SIZE
-        origin = self.appender.origin()
         cdef Block block = self.last_block()
         made = None if block is None else self.discarded_delivery(block)
         if made is None:
@@ -990,7 +895,7 @@ cdef class Handoff:
             block = Block.__new__(Block)
             self.push(block)
         block.records[block.stop] = Queued(
-            keep(topic), keep(value), keep(key), keep(partition), keep(timestamp), keep(origin), keep(made),
+            keep(topic), keep(value), keep(key), keep(partition), keep(timestamp), keep(made),
             size, block.headers_size, record.used,
         )
         memcpy(&block.headers[block.headers_size], record.headers, record.used)
@@ -1022,7 +927,6 @@ cdef class Handoff:
         self.headers.set(made, PyBytes_FromStringAndSize(&block.headers[record.headers_at], record.headers_size))
         self.partition.set(made, <object>record.partition)
         self.timestamp.set(made, <object>record.timestamp)
-        self.origin.set(made, <object>record.origin)
         self.remove_first(block)
         self.entries.appendleft(made)
 
@@ -1052,7 +956,6 @@ cdef class Handoff:
             batch = self.appender.append(
                 topic, <object>record.key, <object>record.value, &block.headers[record.headers_at],
                 record.headers_size, record.size - EMPTY_SIZE, <object>record.timestamp, <object>record.partition,
-                <object>record.origin,
             )
             if batch is None:
                 return taken

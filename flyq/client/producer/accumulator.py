@@ -19,7 +19,6 @@ from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import decode_headers, encode_headers, size_of
 from flyq.client.producer.linger import AdaptiveLinger
-from flyq.client.producer.origins import Origin, current_origin
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.rebatching import rebatch, separate_refused
 from flyq.client.producer.sequences import (
@@ -81,7 +80,7 @@ class Accumulator:
     __slots__ = (
         "_active", "_backoff", "_batch_size", "_delivery_timeout", "_expire_at", "_expires_on_stall", "_finished_bytes",
         "_linger", "_loop", "_max_request", "adaptive", "appended", "buffer_memory", "buffered", "codec", "explain",
-        "progress_at", "queue_for_compression", "recreated", "sequencer", "tracks_origins", "wake_at",
+        "progress_at", "queue_for_compression", "recreated", "sequencer", "wake_at",
     )  # fmt: skip
 
     def __init__(
@@ -96,9 +95,7 @@ class Accumulator:
         codec: int = NONE,
         sequencer: Sequencer | None = None,
         expires_on_stall: bool = False,
-        tracks_origins: bool = False,
     ) -> None:
-        self.tracks_origins = tracks_origins
         self.buffered = 0
         self.sequencer = sequencer
         self.wake_at = _NEVER
@@ -146,15 +143,14 @@ class Accumulator:
         timestamp: int,
         partition: int | None,
         now: float,
-        origin: Origin | None = None,
     ) -> Batch:
-        """Append a record, and return the batch in which it is now the last record. `origin` defaults to the caller's.
+        """Append a record, and return the batch in which it is now the last record.
 
         Raises `InvalidRecord`, `RecordTooLarge`, `UsageError` (no such partition) or `BufferFull` without buffering it.
         """
         size = record_size(key, value, None)
         encoded, header_size = encode_headers(headers) if headers else (b"", 0)
-        return self.append_encoded(topic, key, value, encoded, size + header_size, timestamp, partition, now, origin)
+        return self.append_encoded(topic, key, value, encoded, size + header_size, timestamp, partition, now)
 
     def append_encoded(
         self,
@@ -166,7 +162,6 @@ class Accumulator:
         timestamp: int,
         partition: int | None,
         now: float,
-        origin: Origin | None = None,
     ) -> Batch:
         """Like `append`, for a valid record whose headers are already encoded. `size` is the record's `record_size`."""
         room = self.buffer_memory - self.buffered
@@ -187,17 +182,13 @@ class Accumulator:
             if size + EMPTY_SIZE > room:
                 raise BufferFull(self._buffer_full_message(size))
             batch = self.open_batch(queue, now)
-        if self.tracks_origins:
-            batch.note_origin(origin or current_origin(), len(batch.values))
         batch.add(key, value, headers, timestamp, partition is not None)
         batch.size += size
         self.buffered += size
         self.appended += 1
         return batch
 
-    def append_value(
-        self, topic: TopicQueues, value: bytes | None, timestamp: int, origin: Origin | None = None
-    ) -> Batch | None:
+    def append_value(self, topic: TopicQueues, value: bytes | None, timestamp: int) -> Batch | None:
         """Fast path of `append` for a record without key or headers that fits the sticky partition's open batch.
 
         Returns None, with nothing changed, if the fast path does not apply.
@@ -212,17 +203,11 @@ class Accumulator:
             return None
         if timestamp != batch.timestamp:
             batch.begin_run(timestamp)
-        if self.tracks_origins:
-            batch.note_origin(origin or current_origin(), len(batch.values))
         batch.values.append(value)
         batch.size = filled
         self.buffered = buffered
         self.appended += 1
         return batch
-
-    def origin(self) -> Origin | None:
-        """Return the origin of a record that is sent now, if origins are tracked. Any thread may call this."""
-        return current_origin() if self.tracks_origins else None
 
     def open_batch(self, queue: PartitionQueue, now: float) -> Batch:
         """Close the queue's open batch, which is full, and start another."""

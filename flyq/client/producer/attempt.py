@@ -18,12 +18,12 @@ from flyq.client.cluster.metadata import TopicView
 from flyq.client.producer.accumulator import PER_RECORD
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
+from flyq.client.producer.timestamps import check_send_timestamp
 from flyq.client.serialization import Record, RecordSerializer
 from flyq.client.settings import ProducerSettings
 from flyq.host import accelerator
 from flyq.model.errors import FlyqError, RecordTooLarge, UsageError
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
-from flyq.records.builder import check_timestamp
 from flyq.records.message import Headers, HeadersLike, copy_headers
 from flyq.records.scalars import plain_int
 
@@ -154,7 +154,14 @@ class SendBuffer:
             if partition is not None and type(partition := plain_int(partition)) is not int:
                 raise wrong_type("partition", "int | None", partition)
             limit, partitions, delivery = self._topics.get(topic) or self._describe(topic)
-            send = (topic, value, key, copied, partition, None if timestamp is None else check_timestamp(timestamp))
+            send = (
+                topic,
+                value,
+                key,
+                copied,
+                partition,
+                None if timestamp is None else check_send_timestamp(timestamp),
+            )
         except FlyqError as error:
             attempt.error = attempt.error or error
             raise

@@ -17,7 +17,6 @@ from flyq.client.event_loop import check_loop
 from flyq.client.events import log
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.columns import NULL, encode_columns
-from flyq.client.producer.origins import Origin
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
 from flyq.records.builder import BODY_OVERHEAD, compress_batch, finish_batch
@@ -45,11 +44,11 @@ class Batch:
     `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the index ranges of
     the records whose partition the caller chose, as [start, stop, start, stop, ...]. If the batch was replaced by
     other batches, `moved` has each record's new `Delivery`. The Cython module `_records.pyx` also writes the columns.
-    With `raise_errors`, `origins` maps the first index of each series of records with the same origin to that origin,
-    until the batch succeeds or its failure is counted. `origin` is that of the last series.
+    After a failure, `unread` has a 1 for each record whose error the application has not read.
     """
 
     __slots__ = (
+        "__weakref__",
         "_run_starts",
         "_run_timestamps",
         "attempts",
@@ -66,8 +65,6 @@ class Batch:
         "keys",
         "loop",
         "moved",
-        "origin",
-        "origins",
         "partition",
         "ready_at",
         "refusals",
@@ -78,9 +75,12 @@ class Batch:
         "timestamp",
         "topic",
         "unknown",
+        "unread",
         "values",
         "waiters",
     )  # fmt: skip
+
+    unread: bytearray
 
     def __init__(
         self,
@@ -107,8 +107,6 @@ class Batch:
         self.sealed: bytearray | None = None
         self.explicit: list[int] = []
         self.moved: Sequence[Delivery] = ()
-        self.origin: Origin | None = None
-        self.origins: dict[int, Origin] = {}
         self.attempts = 0
         self.unknown = self.refusals = 0
         self.send_alone = False
@@ -118,6 +116,14 @@ class Batch:
         self.error: FlyqError | None = None
         self.base_offset = -1
         self.waiters: list[Callable[[], None]] = []
+
+    @classmethod
+    def failed(cls, topic: str, count: int, error: FlyqError) -> Batch:
+        """Return a batch for records that have failed before they joined one."""
+        batch = cls(topic, -1, 0.0, 0.0)
+        batch.count = count
+        batch.finish(-1, error)
+        return batch
 
     def add(self, key: bytes | None, value: bytes | None, headers: bytes, timestamp: int, explicit: bool) -> None:
         """Add a valid record with its encoded headers. The caller updates `size`."""
@@ -144,21 +150,6 @@ class Batch:
         self.timestamp = timestamp
         self._run_starts.append(len(self.values))
         self._run_timestamps.append(timestamp)
-
-    def note_origin(self, origin: Origin | None, index: int) -> None:
-        """Give the records from `index` on this origin."""
-        if origin is not self.origin and origin is not None:
-            self.origin = self.origins[index] = origin
-
-    def record_origins(self) -> Iterator[Origin | None]:
-        """Return the origin of each record of a sealed or completed batch."""
-        starts = list(self.origins)
-        lengths = map(sub, [*starts, self.count], [0, *starts])
-        return chain.from_iterable(map(repeat, [None, *self.origins.values()], lengths))
-
-    def forget_origins(self) -> None:
-        self.origin = None
-        self.origins.clear()
 
     def add_keys(self, keys: Sequence[bytes | None]) -> None:
         """Add the keys of the values that are added next, padding with None for earlier records without keys."""
@@ -231,28 +222,38 @@ class Batch:
         self.base_offset = base_offset
         self.error = None if error is None else copy_without_traceback(error)
         self.count = self.count or len(self.values)
+        if error is not None:
+            self.unread = bytearray(b"\1") * self.count
         self.done = True  # set after the results, because `flyq.sync` reads it from other threads
         self.sealed = None
         if self.values:
             self.keys, self.values, self.headers = [], [], bytearray()
         self.explicit.clear()
-        if error is None and self.origins:
-            self.forget_origins()
         waiters, self.waiters = self.waiters, []
         for waiter in waiters:
             waiter()
 
     def failure(self, index: int) -> FlyqError | None:
-        """Return the error of a record, as a copy that may be raised."""
+        """Return the error of a record, which stays unread."""
+        if self.moved:
+            moved = self.moved[index]
+            return moved._batch.failure(moved._index)
+        return self.error
+
+    def read_failure(self, index: int) -> FlyqError | None:
+        """Return the error of a record for the application, as a copy that may be raised."""
         if self.moved:
             return self.moved[index].exception()
-        return None if self.error is None else copy_without_traceback(self.error)
+        if self.error is None:
+            return None
+        self.unread[index] = 0
+        return copy_without_traceback(self.error)
 
     def metadata(self, index: int) -> RecordMetadata:
         """Return the metadata of a record in a completed batch, or raise its delivery error."""
         if self.moved:
             return self.moved[index].result()
-        error = self.failure(index)
+        error = self.read_failure(index)
         if error is not None:
             raise error
         offset = self.base_offset + index if self.base_offset >= 0 else -1
@@ -264,6 +265,7 @@ class Batch:
         if self.moved:
             return [moved.exception() or moved.result() for moved in self.moved[start : start + count]]
         if self.error is not None:
+            self.unread[start : start + count] = bytes(count)
             return [self.error] * count
         base = self.base_offset
         offsets = range(base + start, base + start + count) if base >= 0 else repeat(-1, count)
@@ -310,7 +312,15 @@ class Delivery(msgspec.Struct, gc=False, eq=False):  # `asyncio.gather` needs a 
         """
         if not self._batch.done:
             raise asyncio.InvalidStateError("the delivery is not done")
-        return self._batch.failure(self._index)
+        return self._batch.read_failure(self._index)
+
+    def _peek(self) -> RecordMetadata | FlyqError:
+        """Return the outcome of a completed delivery. A failure stays unread."""
+        return self._batch.failure(self._index) or self.result()
+
+    def _dismiss(self) -> None:
+        """Count a failure as read, now or when it happens, because the sender already treats the send as failed."""
+        self.add_done_callback(_read)
 
     def add_done_callback(self, callback: Callable[[Delivery], object]) -> None:
         """Call a function when the delivery completes, or immediately if it already has.
@@ -342,6 +352,10 @@ class Delivery(msgspec.Struct, gc=False, eq=False):  # `asyncio.gather` needs a 
         while not self._batch.done:
             yield from wait_for(self._batch).__await__()
         return self._batch.metadata(self._index)
+
+
+def _read(delivery: Delivery) -> None:
+    delivery.exception()
 
 
 def copy_without_traceback(error: FlyqError) -> FlyqError:

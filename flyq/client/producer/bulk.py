@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 from flyq.client.producer.accumulator import PER_RECORD, Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import NULL
-from flyq.client.producer.origins import current_origin
 from flyq.client.producer.queues import STICKY_BYTES, PartitionQueue, Span, TopicQueues
 from flyq.records.message import Message
 
@@ -218,8 +217,6 @@ def _fill(
     if batch.headers:
         batch.headers += NULL * count  # the batch has a headers column, so add a null entry for each new record
     batch.values.extend(values)
-    if accumulator.tracks_origins:
-        batch.note_origin(current_origin(), start)
     batch.size += size
     accumulator.buffered += size
     accumulator.appended += count

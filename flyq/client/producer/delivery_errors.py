@@ -3,17 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from weakref import WeakSet
 
 from flyq.client.events import Notifier
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue
 from flyq.model.errors import FlyqError
-
-active_runs: WeakSet[object] = WeakSet()
-"""The runs of this process, whose handlers may use any producer."""
-
-_UNTRACKED = "; a handler is retried for this only if it sent them with its argument, as in `handle(record, producer)`"
 
 
 def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
@@ -42,7 +36,7 @@ def report_failed_batches(events: Notifier, failed: Iterable[Batch], *, in_trans
     """
     for batch in failed:
         error = batch.error
-        report_failed_records(events, batch.topic, batch.partition, batch.count, error, in_transaction=in_transaction)
+        report_failed_records(events, batch.topic, batch.partition, batch.count, error)
         if not in_transaction and batch.identity and error and error.details.get("outcome") == "unknown":
             events.emit(
                 "possible_duplicate",
@@ -55,14 +49,11 @@ def report_failed_batches(events: Notifier, failed: Iterable[Batch], *, in_trans
             )
 
 
-def report_failed_records(
-    events: Notifier, topic: str, partition: int, count: int, error: FlyqError | None, *, in_transaction: bool = False
-) -> None:
+def report_failed_records(events: Notifier, topic: str, partition: int, count: int, error: FlyqError | None) -> None:
     destination = topic if partition < 0 else f"{topic}-{partition}"
-    advice = _UNTRACKED if active_runs and not in_transaction else ""
     events.emit(
         "delivery_failed",
-        f"{count} records for {destination}: {error}{advice}",
+        f"{count} records for {destination}: {error}",
         topic=topic,
         partition=partition,
         records=count,

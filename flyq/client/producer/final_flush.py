@@ -1,7 +1,7 @@
 """How long a closing producer keeps delivering.
 
-After a normal end, the time depends on the backlog, so only silent brokers limit it. A fixed timeout applies instead if
-the application has set one, or was interrupted.
+After a normal end, it waits for every outcome, or with best effort until the brokers are silent. A fixed timeout
+applies instead if the application has set one, or was interrupted.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from flyq.client.cluster.silence import CHECK_SECONDS
 from flyq.client.events import log
 from flyq.client.interruptions import is_caller_interrupted, is_interruption
 from flyq.client.producer.accumulator import Accumulator
-from flyq.client.producer.failed_records import FailedRecords, raise_failures
+from flyq.client.producer.failed_records import FailedRecords
+from flyq.client.producer.failures import raise_failures
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import SystemClock
 
@@ -41,7 +42,7 @@ class FinalFlush:
         self._cluster = cluster
         self._accumulator = accumulator
         self._has_warned = False
-        self._needs_every_outcome = settings.raise_errors
+        self._needs_every_outcome = settings.reports_failures
         self._timeout_ms: float | None = None
         # Closing aborts an open transaction, so its records need no delivery.
         self._is_transactional = settings.transactional_id is not None
@@ -50,7 +51,7 @@ class FinalFlush:
 
     @property
     def has_failures_to_raise(self) -> bool:
-        return self._needs_every_outcome and not self.is_interrupted and bool(self.failures.unraised)
+        return not self.is_interrupted and bool(self.failures.unraised)
 
     def limit(self, timeout_ms: float | None) -> None:
         """Apply the timeout of a call that closes the producer, if it has one."""
@@ -123,4 +124,4 @@ def closing_producers(flushes: Iterable[FinalFlush]) -> Iterator[None]:
         for flush in flushes:
             flush.is_interrupted = True
         raise
-    raise_failures(each for flush in flushes if not flush.is_interrupted for each in flush.failures.take_at_close())
+    raise_failures([each for flush in flushes if not flush.is_interrupted for each in flush.failures.unraised])

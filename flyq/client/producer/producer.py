@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import sys
 from collections.abc import Callable, Coroutine, Sequence
@@ -15,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from flyq.client.arguments import checked, to_ms
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.batch import Delivery
+from flyq.client.producer.failed_records import current_task
 from flyq.client.producer.final_flush import closing_producers
-from flyq.client.producer.origins import current_owner
 from flyq.client.producer.results import RecordLocations, SendResults
 from flyq.client.producer.send_tracing import TRACING_API, SendTracing
 from flyq.client.producer.transaction import Transaction
@@ -39,7 +40,7 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 NOT_TRANSACTIONAL = "the producer has no transactional id; pass transactional_id to client.producer()"
 
-_calling_owner: ContextVar[int] = ContextVar("flyq_calling_owner")
+_calling_task: ContextVar[asyncio.Task[object] | None] = ContextVar("flyq_calling_task")
 
 
 def marked_as_coroutine_function(function: F) -> F:
@@ -51,19 +52,19 @@ def marked_as_coroutine_function(function: F) -> F:
     return function
 
 
-def _with_calling_owner(function: F) -> F:
-    """Set `_calling_owner` to the task that makes the call. `wait_for` or `gather` may run it in another."""
+def _with_calling_task(function: F) -> F:
+    """Set `_calling_task` to the task that makes the call. `wait_for` or `gather` may run it in another."""
 
-    async def run(owner: int, *args: Any, **kwargs: Any) -> Any:
-        token = _calling_owner.set(owner)
+    async def run(task: asyncio.Task[object] | None, *args: Any, **kwargs: Any) -> Any:
+        token = _calling_task.set(task)
         try:
             return await function(*args, **kwargs)
         finally:
             with suppress(ValueError):  # the task is being garbage collected, in another context
-                _calling_owner.reset(token)
+                _calling_task.reset(token)
 
     def call(*args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        return run(current_owner(), *args, **kwargs)
+        return run(current_task(), *args, **kwargs)
 
     run.__qualname__ = function.__qualname__  # for the warning about a coroutine that was never awaited
     return cast(F, marked_as_coroutine_function(wraps(function)(call)))
@@ -330,7 +331,7 @@ class Producer(Generic[K, V]):
         """
         await self._writer.room(size)
 
-    @_with_calling_owner
+    @_with_calling_task
     @checked
     async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
         """Wait until every record enqueued so far is acknowledged or has failed.
@@ -340,11 +341,13 @@ class Producer(Generic[K, V]):
 
         Raises:
             DeliveryTimeout: The timeout expired. Delivery continues in the background.
-            DeliveryFailed: Only with `raise_errors`: a record of this thread or task has failed since its last flush,
-                or another record whose failure no call had raised yet.
+            DeliveryFailed: Records have failed, and the application has not read their errors. Each thread or task
+                that may have sent them gets this once.
         """
-        with self._writer.failures.raising(_calling_owner.get()):
-            await self._writer.flush(to_ms(timeout_ms))
+        await self._writer.flush(to_ms(timeout_ms))
+        if self._writer.failures.has_unread:
+            await asyncio.sleep(0)  # the tasks that await these records read their errors first
+            self._writer.failures.raise_in_task(_calling_task.get())
 
     @checked
     async def aclose(self, timeout_ms: int | timedelta | None = None) -> None:
@@ -355,10 +358,10 @@ class Producer(Generic[K, V]):
 
         Args:
             timeout_ms: The maximum wait in milliseconds. The default is the client's `close_timeout_ms`. If neither is
-                set, delivery continues while brokers respond.
+                set, delivery continues until each record has an outcome.
 
         Raises:
-            DeliveryFailed: Only with `raise_errors`: records have failed, as for `flush`.
+            DeliveryFailed: Records have failed, and their errors were neither read nor raised before.
         """
         with closing_producers([self._writer.final_flush]):
             await self._writer.aclose(to_ms(timeout_ms))

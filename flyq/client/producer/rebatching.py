@@ -80,13 +80,11 @@ def _move_records(batch: Batch, choose: _ChooseBatch) -> list[Delivery]:
     # `batch.explicit` holds the start and end of each range of records whose partition the caller chose.
     explicit = {index for run in map(range, batch.explicit[::2], batch.explicit[1::2]) for index in run}
     deliveries: list[Delivery] = []
-    records = zip(batch.records(), batch.record_origins(), strict=True)
-    for index, ((key, value, headers, timestamp), origin) in enumerate(records):
+    for index, (key, value, headers, timestamp) in enumerate(batch.records()):
         size = record_size(key, value, headers)
         part = choose(index, key, size, index in explicit)
         position = len(part.values)
         part.add(key, value, encode_headers(headers)[0] if headers else b"", timestamp, index in explicit)
-        part.note_origin(origin, position)
         part.size += size
         deliveries.append(Delivery(part, position))
     return deliveries

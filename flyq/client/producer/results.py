@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias, overload
 
-from flyq.client.producer.batch import Batch
+from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.queues import Span
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
@@ -36,6 +37,12 @@ class SendResults(Sequence[SendResult]):
     @property
     def first_error(self) -> FlyqError | None:
         """The error of the first failed record, or None if all succeeded. This is faster than iterating."""
+        if (error := self._peek_error()) is not None:
+            self._list()  # the application knows that the call has failed, so all its failures count as read
+        return error
+
+    def _peek_error(self) -> FlyqError | None:
+        """Like `first_error`, but the failures stay unread."""
         failed = [(positions[0], outcome) for positions, outcome in self._parts if isinstance(outcome, FlyqError)]
         for positions, outcome in self._parts:
             if isinstance(outcome, list):
@@ -118,8 +125,24 @@ def batches_of(parts: list[Part]) -> set[Batch]:
     return batches
 
 
+def dismiss_parts(parts: list[Part]) -> None:
+    """`Delivery._dismiss` for the records of an interrupted call."""
+    for _, outcome in parts:
+        if isinstance(outcome, RecordLocations):
+            for batch, index in zip(outcome.batches, outcome.indexes, strict=True):
+                Delivery(batch, index)._dismiss()
+        elif isinstance(outcome, list):
+            for span in outcome:
+                Delivery(span.batch, span.start).add_done_callback(partial(_read_span, span))
+
+
+def _read_span(span: Span, _: Delivery) -> None:
+    if span.batch.error or span.batch.moved:
+        span.batch.results(span.start, span.length)
+
+
 def _result(batch: Batch, index: int) -> SendResult:
-    return batch.error or (batch.results(index, 1)[0] if batch.moved else batch.metadata(index))
+    return batch.results(index, 1)[0] if batch.error or batch.moved else batch.metadata(index)
 
 
 def _results_of(spans: list[Span] | RecordLocations) -> list[SendResult]:

@@ -92,6 +92,6 @@ class Trace:
         if isinstance(outcome, RecordMetadata | BaseException):
             self._span.end(outcome)
         elif isinstance(outcome, SendResults):
-            self._span.end(outcome.first_error)
+            self._span.end(outcome._peek_error())
         else:
             outcome.add_done_callback(self._span.on_done)

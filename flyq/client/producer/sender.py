@@ -87,7 +87,7 @@ class Sender:
         every loop iteration."""
         self.on_failure: Callable[[FlyqError, str], None] | None = None
         """Called with the error and the topic when records fail, whether or not anyone waits for their delivery."""
-        self.failures = FailedRecords(settings.raise_errors)
+        self.failures = FailedRecords(settings.reports_failures, cluster.outputs.add_failure)
         self._transactional_id = settings.transactional_id
         self._busy = False
         self._cluster = cluster
@@ -485,7 +485,7 @@ class Sender:
     def report_failed(self, failed: list[Batch]) -> None:
         for batch in failed:
             if batch.error is not None:
-                self.failures.add_batch(batch, batch.error)
+                self.failures.add(batch)
         if self.on_failure is not None and failed and failed[0].error is not None:
             self.on_failure(failed[0].error, failed[0].topic)
         report_failed_batches(self._cluster.events, failed, in_transaction=self._transactional_id is not None)

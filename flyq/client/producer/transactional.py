@@ -19,7 +19,6 @@ from flyq.client.producer.batch import Delivery
 from flyq.client.producer.failed_records import FailedRecords
 from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.producer.misuse import ALREADY_OPEN, NO_TRANSACTION, misuse, stop_current_run
-from flyq.client.producer.origins import Origin
 from flyq.client.producer.queues import Span
 from flyq.client.producer.results import Part, SendResults
 from flyq.client.producer.sequences import Identity, TransactionSequencer
@@ -60,7 +59,7 @@ class TransactionalWriter:
         """Set while `consumer.run` owns this producer."""
         self.on_stray_send: Callable[[FlyqError], None] | None = None
         """Tells that run of a send that belongs to none of its handlers. Thread-safe."""
-        self.failures = FailedRecords(raise_errors=False)  # a transaction raises its own failures
+        self.failures = FailedRecords(False, cluster.outputs.add_failure)  # a transaction raises its own failures
         self._new_writer()
         self.final_flush = FinalFlush(cluster, settings, self.failures, self.accumulator)
         self.buffer = SendBuffer(cluster, settings, self.accumulator.check_size)
@@ -300,13 +299,12 @@ class TransactionalWriter:
         size: int,
         partition: int | None,
         timestamp: int,
-        origin: Origin | None = None,
     ) -> Delivery:
         if self.latest_transaction is not None and self.latest_transaction._error is not None:
             raise self.latest_transaction._abort_error()  # `flyq.sync` queued the record before the transaction failed
         transaction = self._open_transaction()
         try:
-            return self._writer.send_or_defer(topic, value, key, encoded, size, partition, timestamp, origin)
+            return self._writer.send_or_defer(topic, value, key, encoded, size, partition, timestamp)
         except BufferFull:
             raise
         except APPLICATION_ERRORS as error:

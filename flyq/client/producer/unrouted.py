@@ -14,7 +14,6 @@ from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
-from flyq.client.producer.origins import Origin
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
 from flyq.host.concurrency.tasks import start_loop
@@ -30,8 +29,8 @@ class _Records:
 
     def __init__(self, topic: str) -> None:
         self.placeholder = Batch(topic, -1, 0.0, 0.0)
-        # With the partition, the origin and the reserved bytes.
-        self.records: list[tuple[Delivery, Message, int | None, Origin | None, int]] = []
+        # With the partition and the reserved bytes.
+        self.records: list[tuple[Delivery, Message, int | None, int]] = []
 
 
 _Entry: TypeAlias = "_Records | asyncio.Future[TopicQueues | FlyqError]"
@@ -61,7 +60,7 @@ class Unrouted:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._stopped: FlyqError | None = None
 
-    def add(self, topic: str, message: Message, partition: int | None, origin: Origin | None) -> Delivery:
+    def add(self, topic: str, message: Message, partition: int | None) -> Delivery:
         """Buffer a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull` or `ClientClosed`."""
         self._cluster.check_open()
         size = size_of(message.key, message.value, message.headers) + EMPTY_SIZE
@@ -82,8 +81,8 @@ class Unrouted:
             # reserved that once for each of the `queues.count` partitions. Further batches are at least half full on
             # average, so reserve only this record's share of the overhead of a half-full batch.
             size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
-        delivery = Delivery(last.placeholder, 0)
-        last.records.append((delivery, message, partition, origin, size))
+        delivery = Delivery(last.placeholder, len(last.records))
+        last.records.append((delivery, message, partition, size))
         self._accumulator.buffered += size
         return delivery
 
@@ -153,9 +152,8 @@ class Unrouted:
                 entry.set_result(outcome)
             return
         if isinstance(outcome, FlyqError):
-            for index, (*_, origin, reserved) in enumerate(entry.records):
+            for *_, reserved in entry.records:
                 self._accumulator.buffered -= reserved
-                entry.placeholder.note_origin(origin, index)
             entry.placeholder.count = len(entry.records)
             entry.placeholder.finish(-1, outcome)
             self._sender.report_failed([entry.placeholder])
@@ -169,20 +167,18 @@ class Unrouted:
         # These records were already accepted, so they must not fail with `BufferFull` if they need more batch headers
         # than were reserved. Raise the limit meanwhile. The byte count must stay accurate: sending threads read it.
         credit = self._accumulator.buffered + EMPTY_SIZE * len(entry.records)
-        for delivery, message, partition, origin, reserved in entry.records:
+        for delivery, message, partition, reserved in entry.records:
             timestamp = check_timestamp(message.timestamp or 0)
             self._accumulator.buffer_memory += credit
             try:
                 batch = self._accumulator.append(
-                    queues, message.key, message.value, message.headers, timestamp, partition, now, origin
+                    queues, message.key, message.value, message.headers, timestamp, partition, now
                 )
                 delivery._index = len(batch.values) - 1
             except APPLICATION_ERRORS as error:  # a custom partitioner may raise anything
                 reason = error if isinstance(error, FlyqError) else UsageError(f"the record cannot be sent: {error!r}")
-                batch = Batch(queues.name, -1, now, now)
-                batch.count = 1
-                batch.note_origin(origin, 0)
-                batch.finish(-1, reason)
+                batch = Batch.failed(queues.name, 1, reason)
+                delivery._index = 0
                 failed.append(batch)
             finally:
                 self._accumulator.buffer_memory -= credit

@@ -21,11 +21,11 @@ from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, wait_for
 from flyq.client.producer.columns import decode_headers, size_of
 from flyq.client.producer.final_flush import FinalFlush
-from flyq.client.producer.origins import Origin, sending_for
-from flyq.client.producer.queues import PartitionQueue, TopicQueues
-from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
+from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
+from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of, dismiss_parts
 from flyq.client.producer.sender import Sender
 from flyq.client.producer.sequences import Sequencer
+from flyq.client.producer.timestamps import check_send_timestamp
 from flyq.client.producer.unrouted import Unrouted
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record
@@ -41,7 +41,6 @@ from flyq.model.errors import (
     RecordTooLarge,
     UsageError,
 )
-from flyq.records.builder import check_timestamp
 from flyq.records.formats.compression import codec_number
 from flyq.records.message import Message
 
@@ -86,7 +85,6 @@ class Writer:
             codec=codec_number(settings.compression),
             sequencer=sequencer or (Sequencer() if settings.idempotent else None),
             expires_on_stall=settings.expires_on_stall,
-            tracks_origins=settings.raise_errors,
         )
         self.sender = Sender(cluster, self.accumulator, settings, self._grant_buffer_space)
         self.failures = self.sender.failures
@@ -108,30 +106,32 @@ class Writer:
         # so the Python path must renew `now_ms` every millisecond, and None disables the appender.
         # `send` has its own appender, which is also disabled while other callers wait for buffer space.
         self.send_appender: _records.Appender | None = None
-        if accelerator.ENABLED and not hasattr(_records, "caller_send"):  # an editable install with newer source
+        if accelerator.ENABLED and not hasattr(_records, "REFUSES_SECONDS"):  # an editable install with newer source
             log.warning("the producer runs without the accelerator, which was built from older source; reinstall FlyQ")
         elif accelerator.ENABLED:
             self.appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
             self.send_appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
+        if settings.reports_failures:
+            cluster.outputs.flushes[self] = self.flush
 
     # -- one record ---------------------------------------------------------------------------------------
 
-    def send_nowait(self, record: Record, origin: Origin | None = None) -> Delivery:
+    def send_nowait(self, record: Record) -> Delivery:
         topic, value, key, headers, partition, timestamp = record
         # Check that the caller is in the producer's event loop, unless that was checked in this loop iteration.
         if not self.owner.verified and not self._closing:
             self.owner.check()
         if timestamp is not None and type(timestamp) is not int:
-            timestamp = check_timestamp(timestamp)
+            timestamp = check_send_timestamp(timestamp)
         appender = self.appender
         if appender is not None:
-            delivery = appender.send_for(origin, topic, value, key, headers, partition, timestamp)
+            delivery = appender.send(topic, value, key, headers, partition, timestamp)
             if delivery is None:
                 appender.now_ms = self._wall_ms()
-                delivery = appender.send_for(origin, topic, value, key, headers, partition, timestamp)
+                delivery = appender.send(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
-        timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
+        timestamp = self._wall_ms() if timestamp is None else check_send_timestamp(timestamp)
         try:
             queues = self._topics.get(topic)
         except TypeError:
@@ -139,13 +139,13 @@ class Writer:
         accumulator = self.accumulator
         if queues is None:
             message = Message(value, key, headers, timestamp)
-            return self._buffer_unrouted(topic, message, partition, origin or accumulator.origin())
+            return self._buffer_unrouted(topic, message, partition)
         if key is None and partition is None and headers is None:
-            open_batch = accumulator.append_value(queues, value, timestamp, origin)
+            open_batch = accumulator.append_value(queues, value, timestamp)
             if open_batch is not None:
                 return Delivery(open_batch, len(open_batch.values) - 1)
         try:
-            batch = accumulator.append(queues, key, value, headers, timestamp, partition, self._time(), origin)
+            batch = accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
         except _STALE_METADATA_ERRORS:
             self.sender.topics.recheck(topic)
             raise
@@ -159,9 +159,7 @@ class Writer:
             self.sender.schedule_send(self.accumulator.wake_at)
         return batch
 
-    def _buffer_unrouted(
-        self, topic: str, message: Message[Any, Any], partition: int | None, origin: Origin | None
-    ) -> Delivery:
+    def _buffer_unrouted(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
         """Buffer a record until its topic's metadata has been looked up."""
         if type(topic) is not str:
             check_destination(topic, partition)
@@ -176,7 +174,7 @@ class Writer:
             except _STALE_METADATA_ERRORS:
                 self.sender.topics.recheck(topic)
                 raise
-        return self._unrouted.add(topic, message, partition, origin)
+        return self._unrouted.add(topic, message, partition)
 
     def send_or_defer(
         self,
@@ -187,7 +185,6 @@ class Writer:
         size: int,
         partition: int | None,
         timestamp: int,
-        origin: Origin | None = None,
     ) -> Delivery:
         """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh.
 
@@ -197,7 +194,7 @@ class Writer:
         if queues is not None:
             try:
                 batch = self.accumulator.append_encoded(
-                    queues, key, value, encoded, size, timestamp, partition, self._time(), origin
+                    queues, key, value, encoded, size, timestamp, partition, self._time()
                 )
             except _STALE_METADATA_ERRORS:
                 pass
@@ -206,9 +203,9 @@ class Writer:
                 return Delivery(batch, len(batch.values) - 1)
         message = Message(value, key, decode_headers(encoded), timestamp)
         try:
-            return self._buffer_unrouted(topic, message, partition, origin)
+            return self._buffer_unrouted(topic, message, partition)
         except _STALE_METADATA_ERRORS:
-            return self._unrouted.add(topic, message, partition, origin)
+            return self._unrouted.add(topic, message, partition)
 
     async def _refresh_metadata(self, topic: str) -> None:
         """Wait for a refresh of the topic's metadata, so that a record is not rejected because of stale metadata."""
@@ -217,12 +214,12 @@ class Writer:
             self.sender.topics.recheck(topic)
             await self.sender.topics.wait_for_recheck(topic, self.settings.delivery_timeout_ms / 1000)
 
-    async def send(self, record: Record, origin: Origin | None = None) -> Delivery:
+    async def send(self, record: Record) -> Delivery:
         """Callers try `send_appender` first, which is faster than starting a coroutine."""
         # If this task was cancelled while its previous `send` yielded, raise that before enqueuing another record.
         if self._yield.deferred:
             await self._yield.deliver_cancellation()
-        delivery = await self._enqueue(record, origin)
+        delivery = await self._enqueue(record)
         if self._yield_at <= self._time():
             await self._yield_to_loop()
         if self.send_appender is not None:
@@ -257,9 +254,13 @@ class Writer:
             delivery = await self._enqueue(record)
         self.accumulator.expedite(delivery._batch, self._time())
         self.sender.send_if_due()
-        return await delivery
+        try:
+            return await delivery
+        except asyncio.CancelledError:
+            delivery._dismiss()
+            raise
 
-    async def _enqueue(self, record: Record, origin: Origin | None = None) -> Delivery:
+    async def _enqueue(self, record: Record) -> Delivery:
         """Enqueue a serialized record, waiting for buffer space or newer metadata if necessary."""
         topic, value, key, headers, partition, timestamp = record
         if self._space_waiters:
@@ -268,9 +269,8 @@ class Writer:
         while True:
             try:
                 if (replaced := self.replaced_send_nowait()) is None:
-                    return self.send_nowait(record, origin)
-                with sending_for(origin):
-                    return replaced(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+                    return self.send_nowait(record)
+                return replaced(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
             except BufferFull:
                 await self.room(size_of(key, value, headers) + EMPTY_SIZE)
             except _STALE_METADATA_ERRORS:
@@ -336,6 +336,16 @@ class Writer:
             await self._refresh_metadata(queues.name)
             self.accumulator.queue(queues, partition)
         parts: list[Part] = []
+        try:
+            await self._send_chunks(queues, records, partition, parts)
+        except asyncio.CancelledError:
+            dismiss_parts(parts)
+            raise
+        return SendResults(len(records), parts)
+
+    async def _send_chunks(
+        self, queues: TopicQueues, records: Sequence[Any], partition: int | None, parts: list[Part]
+    ) -> None:
         for start in range(0, len(records), _BULK_CHUNK):
             chunk = records if len(records) <= _BULK_CHUNK else records[start : start + _BULK_CHUNK]
             await self._add_chunk(queues, chunk, range(start, start + len(chunk)), partition, parts)
@@ -350,7 +360,6 @@ class Writer:
             self.accumulator.wake_at = min(self.accumulator.wake_at, now)
             self.sender.send_if_due()
         await wait_all(batches)
-        return SendResults(len(records), parts)
 
     async def _add_chunk(
         self, queues: TopicQueues, chunk: Sequence[Any], positions: range, partition: int | None, parts: list[Part]
@@ -374,8 +383,8 @@ class Writer:
             try:
                 await self.room(min(room, accumulator.buffer_memory))
             except ClientClosed as error:
-                parts.append((positions, error))
-                self.failures.add(len(positions), error, accumulator.origin())
+                self.failures.add(failed := Batch.failed(queues.name, len(positions), error))
+                parts.append((positions, [Span(failed, 0, len(positions))]))
                 return
         # The topic may have been recreated with fewer partitions during the call. Each record then gets an error.
         if partition is not None and partition >= queues.count:
@@ -443,11 +452,9 @@ class Writer:
             try:
                 batch = await self._add_one(queues, chunk[len(batches)], partition)
             except FlyqError as error:
-                batch = Batch(queues.name, -1, 0.0, 0.0)
-                batch.finish(-1, error)
-                self.failures.add(1, error, self.accumulator.origin())
+                self.failures.add(batch := Batch.failed(queues.name, 1, error))
             batches.append(batch)
-            indexes.append(len(batch.values) - 1)
+            indexes.append(0 if batch.error else len(batch.values) - 1)
             if self.accumulator.wake_at < self.sender.next_send_at:
                 self.sender.schedule_send(self.accumulator.wake_at)
 
@@ -455,7 +462,7 @@ class Writer:
         """Append a record, waiting for space, and return the batch in which it is now the last record."""
         message = as_message(record)
         key, value, headers = message.key, message.value, message.headers
-        timestamp = self._wall_ms() if message.timestamp is None else check_timestamp(message.timestamp)
+        timestamp = self._wall_ms() if message.timestamp is None else check_send_timestamp(message.timestamp)
         if not self._space_waiters and not self._closing:
             try:
                 return self.accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
@@ -567,6 +574,7 @@ class Writer:
     def _stop(self) -> None:
         self._unrouted.stop()
         self.sender.stop()
+        self._cluster.outputs.flushes.pop(self, None)
         self.failures.log_unraised()
 
     @property

@@ -73,9 +73,10 @@ class Acknowledger:
         self._check_in_flight(now)
         jobs, renewals = self._shared.jobs, []
         interval = 2 * _RETRY_SECONDS if self._renewal_failed else jobs.renewal_seconds
-        new = jobs.take_outcomes()
+        new = self._shared.accepts.exchange(jobs.take_outcomes())
         if now >= self._renewed_at + interval:
-            self._renewed_at, self._renewal_failed, renewals = now, False, jobs.renewable()
+            self._renewed_at, self._renewal_failed = now, False
+            renewals = jobs.renewable() + self._shared.accepts.renewable()
         if renewals:
             self._send([Outcome(job, RENEW) for job in renewals], 2 * _MAX_IN_FLIGHT, now)
         self._unsent += new

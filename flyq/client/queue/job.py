@@ -45,7 +45,10 @@ class Job(Generic[K, V]):
     async def accept(self) -> None:
         """Finish the job. Once this returns, the job is never delivered again.
 
+        The client's earlier sends are stored first.
+
         Raises:
+            DeliveryFailed: One of them has failed, and its error is unread. The job returns to the queue.
             InvalidRecordState: The job may run again, because it exceeded `job_timeout_ms` or its lock had ended.
                 Unlike a release or rejection, an accept usually succeeds without the lock.
             RequestTimedOut: No confirmation arrived within `request_timeout_ms`. The worker keeps trying.

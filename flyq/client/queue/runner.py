@@ -48,7 +48,7 @@ class JobRunner(HandlerRun):
         settings: RunSettings,
         on_stopping: Callable[[], None],
     ) -> None:
-        super().__init__(cluster, session.shared.group, handler, settings, self._take_next)
+        super().__init__(cluster, session.shared.group, handler, settings, session.shared.gate, self._take_next)
         self._on_stopping = on_stopping
         self._session = session
         self._shared = session.shared

@@ -14,8 +14,11 @@ from flyq.client.group.membership import Accepted, Event, HeartbeatFailed, Joine
 from flyq.client.queue.driver import Driver
 from flyq.client.queue.shared import Shared
 from flyq.client.settings import ConsumerSettings
+from flyq.model.errors import RequestTimedOut
 
 _ID_BYTES = 16
+_OUTPUT_FRACTION = 0.8
+"""The fraction of the close timeout for which accepts wait for earlier sends. The rest is for returning their jobs."""
 _LEAVE_SECONDS = 1.0
 """A member that could not leave holds no records, so there is little reason to wait."""
 
@@ -57,14 +60,28 @@ class WorkerSession:
         if self._driving is None:
             return
         seconds = self._cluster.settings.close_timeout_ms / 1000
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._driver.drain()
+        accepts = self.shared.accepts
+        accepts.is_draining = True
+        is_drained = await self._wait_until_drained(seconds * _OUTPUT_FRACTION)
+        message = self._cluster.explain("the worker stopped before the client's earlier sends were acknowledged")
+        if count := accepts.give_up(RequestTimedOut(message)):
+            message += f", so {count} finished jobs will run again"
+            self._cluster.events.emit("commit_failed", message, error="RequestTimedOut", jobs=count)
+        if not is_drained:
+            await self._wait_until_drained(seconds * (1 - _OUTPUT_FRACTION))
+        accepts.is_draining = False
         if count := self.shared.jobs.unsettled:
             message = f"the outcomes of {count} jobs were not confirmed within {seconds:g} s, so they may run again"
             self._cluster.events.emit(
                 "commit_failed", self._cluster.explain(message), error="RequestTimedOut", jobs=count
             )
+
+    async def _wait_until_drained(self, seconds: float) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._driver.drain()
+                return True
+        return False
 
     async def leave(self) -> None:
         self._has_response.set()

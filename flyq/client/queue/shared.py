@@ -9,6 +9,8 @@ from functools import partial
 from typing import Any
 
 from flyq.client.events import EventKind, Notifier
+from flyq.client.output_gate import NOT_ACCEPTED, OutputGate, Outputs
+from flyq.client.queue.held_accepts import HeldAccepts
 from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.queue.retentions import Retentions
 from flyq.client.queue.shared_jobs import SharedJobs
@@ -38,9 +40,12 @@ class Shared:
         on_overdue: Called with a job that has exceeded the job timeout.
     """
 
-    def __init__(self, group: bytes, job_seconds: float, events: Notifier) -> None:
+    def __init__(self, group: bytes, job_seconds: float, events: Notifier, outputs: Outputs) -> None:
         self.group = group
         self.jobs = SharedJobs(job_seconds, lambda: self.wake_driver())
+        self.gate = OutputGate(outputs, NOT_ACCEPTED)
+        self.gate.on_refusal = lambda: self.on_change()
+        self.accepts = HeldAccepts(self.gate, self.jobs, self.post, lambda: self.wake_driver())
         self.retentions = Retentions()
         self.member: bytes | None = None
         self.error: FlyqError | None = None

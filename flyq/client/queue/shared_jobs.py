@@ -134,6 +134,10 @@ class SharedJobs:
             self._wake_driver()
         return following
 
+    def withdraw_accept(self, outcome: Outcome) -> None:
+        with self._lock:
+            self._jobs.withdraw_accept(outcome)
+
     def forget(self, job: LockedJob) -> None:
         with self._lock:
             self._jobs.forget(job)

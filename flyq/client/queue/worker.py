@@ -29,7 +29,7 @@ from flyq.client.records import Handler, ProducingHandler
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.model.errors import ClientClosed, FlyqError, InvalidRecordState, RequestTimedOut, UsageError
+from flyq.model.errors import ClientClosed, DeliveryFailed, FlyqError, InvalidRecordState, RequestTimedOut, UsageError
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
 from flyq.model.messages.share import ABANDON, RELEASE, RETURN
 from flyq.records.type_variables import K, V
@@ -70,7 +70,7 @@ class Worker(Generic[K, V]):
         self._topics = topics
         self._time_limit = TimeLimit(job_timeout_ms / 1000, "job_timeout_ms")
         self._deserializer = deserializer
-        self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events)
+        self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events, cluster.outputs)
         self._jobs = self._shared.jobs
         self._session = WorkerSession(cluster, heartbeats, self._shared, topics, settings)
         self._schedulers = [Scheduler(cluster, heartbeats, *each) for each in by_topic(schedules).items()]
@@ -249,6 +249,7 @@ class Worker(Generic[K, V]):
         Raises:
             HandlerFailed: A dead letter could not be written, or the executor failed. The job stays in the queue.
                 Also raised if all handlers have exceeded `job_timeout_ms` and still run.
+            DeliveryFailed: A send of this client has failed, and the application has not read its error.
             UnknownTopic: The dead-letter topic does not exist, or a topic was deleted.
             InvalidConfig: The dead-letter topic is compacted.
             NotAuthorized: The user may no longer read the group or a topic.
@@ -304,6 +305,7 @@ class Worker(Generic[K, V]):
             while self._closing is None:
                 shared.on_change, shared.on_overdue = self._changed.set, self._on_overdue
                 shared.raise_error()
+                shared.gate.raise_if_refused()
                 jobs.start_reading(self._readers, None)
                 if (locked := jobs.take()) is not None:
                     if self._warn_if_unacknowledged and jobs.running_count >= _UNACKNOWLEDGED_JOBS:
@@ -350,6 +352,8 @@ class Worker(Generic[K, V]):
             error = RequestTimedOut(self._cluster.explain(message))
         finally:
             self._confirmations.discard(confirmation)
+        if isinstance(error, DeliveryFailed):
+            self._shared.gate.raise_if_refused()  # so that closing does not repeat it
         if error is not None:
             raise type(error)(f"{name_of(job.record)}: {error.message}", error.details | position_of(job.record))
 

@@ -36,7 +36,7 @@ class SendSpan:
 
     def on_done(self, delivery: Any) -> None:
         """A callback for `Delivery.add_done_callback`."""
-        self.end(delivery.exception() or delivery.result())
+        self.end(delivery._peek())
 
 
 class Tracer:

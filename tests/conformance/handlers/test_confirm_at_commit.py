@@ -295,8 +295,8 @@ async def test_a_task_that_waits_for_buffer_space_delays_the_commit(client):
     await run
 
 
-async def test_other_senders_neither_fail_nor_delay_a_commit(client):
-    async with client.producer() as producer, reader(client) as consumer:
+async def test_best_effort_senders_neither_fail_nor_delay_a_commit(client):
+    async with client.producer(raise_errors=False) as producer, reader(client) as consumer:
         copier = Copier(consumer, producer)
         with pytest.raises(FlyqError):
             await producer.send_and_wait(REJECTED, b"")

@@ -14,7 +14,7 @@ import pytest
 import flyq
 from flyq import errors as e
 from flyq.client.handlers.settings import RunSettings, Supervision
-from tests.conformance.handlers.application import TOO_LARGE, ResponseError
+from tests.conformance.handlers.application import ResponseError
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 from tests.support.waiting import until
 
@@ -175,20 +175,6 @@ async def test_a_requested_delay_does_not_hold_up_a_rebalance(client, both_runne
         await until(lambda: len(seen) == 4)
         async with reader_of(client, "group") as second, asyncio.timeout(HANG_SECONDS):
             assert (await second.getone()).offset == 0
-
-
-async def test_a_failure_of_another_producer_names_the_tracked_form(client, flyq_broker, caplog):
-    def handle(record):
-        with flyq.sync.connect(flyq_broker.bootstrap_servers) as own, own.producer() as producer:
-            producer.send_and_wait("dead", b"caches the topic's limit")
-            producer.send("dead", TOO_LARGE)
-            producer.send("mistyped", b"v")
-
-    with ThreadPoolExecutor(1) as pool:
-        async with asyncio.TaskGroup() as tasks, reader_of(client, "queue") as reader:
-            tasks.create_task(reader.run(handle, executor=pool, **ONCE))
-            await flyq_broker.aio.wait_for_group("g", "in", timeout=HANG_SECONDS)
-    assert caplog.text.count("`handle(record, producer)`") == 2
 
 
 def raise_unpicklable(record):

@@ -31,7 +31,7 @@ class Shop:
         self.sent, self.billed = [], []
 
     def order(self, site: Site, count: int) -> None:
-        with connect(site) as client, client.producer(raise_errors=True) as producer:
+        with connect(site) as client, client.producer() as producer:
             for number in range(count):
                 self.sent.append(b"%05d" % len(self.sent))
                 producer.send("orders", self.sent[-1], partition=number % 3)

@@ -131,15 +131,15 @@ def test_retry_backoff() -> None:
             flyq.Retry(backoff=wrong)
 
 
-def test_dicts_of_the_wrong_shape(flyq_broker, caplog) -> None:
+def test_dicts_of_the_wrong_shape(flyq_broker) -> None:
     flyq_broker.create_topic("t")
     with flyq.sync.connect(flyq_broker.bootstrap_servers) as client:
         with pytest.raises(flyq.errors.UsageError, match=r"topics\['u'\] must be a dict"):
             client.admin.create_topics({"u": 3})
         with pytest.raises(flyq.errors.UsageError, match="records must be a list"):
             client.producer(value_serializer=flyq.codecs.json()).send_many("t", {"k": "v"})
-        assert client.producer().send_many("t", {b"k": b"v"})[0].offset == 0
-        assert "sends each dict key as a record" in caplog.text
+        with pytest.raises(flyq.errors.UsageError, match="records must be a list"):
+            client.producer().send_many("t", {b"k": b"v"})
 
 
 def test_common_substitutes_are_accepted(flyq_broker) -> None:

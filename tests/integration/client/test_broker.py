@@ -184,7 +184,7 @@ async def test_records_larger_than_the_topic_limit(client: Client) -> None:
     await client.admin.create_topics({"t": {"configs": {"max.message.bytes": 2048}}})
     async with client.producer() as producer:
         results = await producer.send_many("t", [b"small", bytes(4000), b"small too"])
-    assert [type(r).__name__ for r in results] == ["RecordMetadata", "RecordTooLarge", "RecordMetadata"]
+        assert [type(r).__name__ for r in results] == ["RecordMetadata", "RecordTooLarge", "RecordMetadata"]
     assert [r.value for r in await read_all(client, "t", 2)] == [b"small", b"small too"]
 
 

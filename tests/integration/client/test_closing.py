@@ -318,7 +318,7 @@ async def test_a_handler_only_begins_closing(broker, topic, source, closed, thro
     async with asyncio.timeout(HANG_SECONDS), connect(broker) as client, reader_of(client, source, topic) as reader:
         producer = client.producer(**LINGER)
         await reader.run(handle, **RUN)
-        assert await outcome(broker, topic) == (1, 0, int(closed == "client"))
+        assert await outcome(broker, topic) == (1, 0, 1)
 
 
 @SOURCES
@@ -337,7 +337,7 @@ async def test_a_blocking_handler_only_begins_closing(broker, topic, source, clo
     client, reader, producer = connect(broker, flyq.sync), None, None
     try:
         await asyncio.to_thread(run)
-        assert await outcome(broker, topic) == (1, 0, int(closed == "client"))
+        assert await outcome(broker, topic) == (1, 0, 1)
     finally:
         await asyncio.to_thread(client.close)
 

@@ -46,7 +46,7 @@ async def test_aclose_delivers_the_accepted_records_and_then_raises_failures(fly
             stored.append(len(await flyq_broker.aio.read_records("out")))
 
     async with flyq.connect(flyq_broker.bootstrap_servers) as client, reader_of(client, source, "in") as reader:
-        stored, producer = [], client.producer(raise_errors=True, **LINGER)
+        stored, producer = [], client.producer(**LINGER)
         await client.producer().aclose()
         await reader.run(handle, **RUN)
     assert stored == [COUNT]

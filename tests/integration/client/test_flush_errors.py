@@ -1,23 +1,23 @@
-"""With `raise_errors`, which of the callers that share a producer gets a failure."""
+"""`flush` and closing raise the failures that the application has not read, to every caller that may have sent them."""
 
 import asyncio
-import tracemalloc
+import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
-from contextvars import Context
 from functools import partial
-from inspect import iscoroutine, iscoroutinefunction, signature
-from unittest.mock import patch
 
 import pytest
 
 import flyq
-from flyq.errors import DeliveryFailed, NotAuthorized, RecordTooLarge
+from flyq.errors import DeliveryFailed, FlyqError, InvalidRecord, NotAuthorized, RecordTooLarge, UsageError
 from flyq.host import accelerator
 from flyq.protocol import apis
 from tests.support.clients.fake_broker import FakeBroker
+from tests.support.waiting import until
 
 ASYNC_ONLY = pytest.mark.parametrize("api", [flyq], ids=["asyncio"])
+SYNC_ONLY = pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
 
 
 @pytest.fixture
@@ -33,8 +33,14 @@ def api(request):
 
 
 @pytest.fixture
-async def producer(api, fake):
-    client, options = api.connect(fake.address), {"raise_errors": True, "linger_ms": 60_000, "buffer_memory": 500_000}
+def options():
+    return {}
+
+
+@pytest.fixture
+async def producer(api, fake, options):
+    client = api.connect(fake.address)
+    options = {"linger_ms": 60_000, "buffer_memory": 500_000, **options}
     if api is flyq:
         async with client:
             yield client.producer(**options)
@@ -55,7 +61,8 @@ async def one_task():
         while True:
             future, function = await calls.get()
             try:
-                future.set_result(await result if iscoroutine(result := function()) else result)
+                result = function()
+                future.set_result(await result if asyncio.iscoroutine(result) else result)
             except Exception as error:
                 future.set_exception(error)
 
@@ -70,11 +77,24 @@ async def one_task():
 
 
 @pytest.fixture
-async def callers(api):
-    """Three functions, each of which makes its calls in one thread or task."""
-    caller = one_task if api is flyq else one_thread
-    async with caller() as first, caller() as second, caller() as third:
-        yield first, second, third
+def new_caller(api):
+    return one_task if api is flyq else one_thread
+
+
+@pytest.fixture
+async def callers(new_caller):
+    """Two functions, each of which makes its calls in one thread or task."""
+    async with new_caller() as first, new_caller() as second:
+        yield first, second
+
+
+@pytest.fixture
+def call(callers):
+    return callers[0]
+
+
+def close(producer):
+    return producer.aclose() if isinstance(producer, flyq.Producer) else producer.close()
 
 
 async def failures(flushing):
@@ -83,6 +103,12 @@ async def failures(flushing):
     except DeliveryFailed as error:
         return error.details["records"]
     return 0
+
+
+async def refuse_writes(fake, producer, call, has_metadata=True):
+    if has_metadata:
+        await call(producer.send_many, "t", [b"stored"])
+    fake.always[apis.PRODUCE.name] = NotAuthorized("no writes")
 
 
 SENDS = {
@@ -98,189 +124,193 @@ SENDS = {
 
 @pytest.mark.parametrize("has_metadata", [False, True])
 @pytest.mark.parametrize(("count", "send"), SENDS.values(), ids=SENDS)
-async def test_each_sender_gets_its_failures_after_another_flush(fake, producer, callers, count, send, has_metadata):
-    first, second, main = callers
-    if has_metadata:
-        await main(producer.send_many, "t", [b"stored"])
-    fake.always[apis.PRODUCE.name] = NotAuthorized("no writes")
-    await asyncio.gather(first(send, producer), second(send, producer), first(send, producer))
-    assert [await failures(each(producer.flush)) for each in (main, first, second)] == [3 * count, 2 * count, count]
-    assert [await failures(each(producer.flush)) for each in callers] == [0, 0, 0]
+async def test_a_sender_gets_its_failure_after_another_flush(fake, producer, callers, count, send, has_metadata):
+    sender, other = callers
+    await refuse_writes(fake, producer, other, has_metadata)
+    await sender(send, producer)
+    assert [await failures(each(producer.flush)) for each in (other, sender, other, sender)] == [count, count, 0, 0]
+    assert await failures(sender(close, producer)) == 0
 
 
-@pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
-async def test_closing_raises_a_record_that_never_reached_the_buffer(producer, callers):
-    sender, other, _ = callers
-    await sender(producer.send, "t", bytes(600_000))
-    await other(producer.send, "t", b"v")
-    assert [await failures(other(producer.flush)), await failures(sender(producer.close))] == [1, 1]
+@pytest.mark.parametrize(("count", "send"), SENDS.values(), ids=SENDS)
+async def test_closing_raises_what_no_flush_has_raised(fake, producer, call, count, send):
+    await refuse_writes(fake, producer, call)
+    await call(send, producer)
+    assert [await failures(call(close, producer)) for _ in range(2)] == [count, 0]
 
 
-async def test_the_records_of_a_split_batch_keep_their_senders(fake, producer, callers):
-    large, small, main = callers
-    fake.script(apis.PRODUCE, *[RecordTooLarge("too large", {"limit": 500})] * 3)  # whole, both parts, the first part
-    await large(producer.send, "t", bytes(1000))
-    await small(producer.send, "t", b"v")
-    assert [await failures(each(producer.flush)) for each in (main, small, large)] == [1, 0, 1]
+@pytest.mark.parametrize("options", [{"raise_errors": False}])
+async def test_best_effort_raises_nothing(producer, call, caplog):
+    await call(producer.send, "missing", b"v")
+    await call(producer.flush)
+    await call(close, producer)
+    await until(lambda: "the delivery of 1 record failed" in caplog.text)
 
 
-async def test_a_failure_that_its_sender_has_got_is_not_repeated_to_others(producer, callers):
-    await callers[0](producer.send, "missing", b"v")
-    assert [await failures(each(producer.flush)) for each in callers] == [1, 0, 0]
+async def test_a_later_request_gets_only_later_failures(producer, call, new_caller):
+    await call(producer.send, "missing", b"v")
+    assert await failures(call(producer.flush)) == 1
+    async with new_caller() as later:
+        await later(producer.send, "t", b"v")
+        assert await failures(later(producer.flush)) == 0
+        await later(producer.send, "missing", b"v")
+        assert [await failures(each(producer.flush)) for each in (call, later)] == [1, 1]
 
 
-@ASYNC_ONLY
-async def test_tasks_do_not_share_the_origin_of_their_creator(fake, producer):
-    await producer.send_many("t", [b"stored"])
-    fake.always[apis.PRODUCE.name] = NotAuthorized("no writes")
-    async with one_task() as sender, one_task() as other:
-        await sender(producer.send, "t", b"v")
-        assert [await failures(each(producer.flush)) for each in (other, sender)] == [1, 1]
-    await producer.flush()
+@SYNC_ONLY
+async def test_a_thread_that_flushes_for_several_tasks_raises_to_each(producer):
+    await asyncio.to_thread(producer.send, "missing", b"v")
+    assert [await failures(asyncio.to_thread(producer.flush)) for _ in range(2)] == [1, 1]
 
 
-@ASYNC_ONLY
-@pytest.mark.parametrize("has_metadata", [False, True])
-@pytest.mark.parametrize(
-    ("method", "record"), [("send", ("t", b"v")), ("send_and_wait", ("missing", b"v")), ("send_many", ("t", [b"v"]))]
-)
-async def test_a_send_that_another_task_awaits_is_its_callers(fake, producer, callers, method, record, has_metadata):
-    async def send_concurrently(count):
-        await asyncio.gather(*(getattr(producer, method)(*record) for _ in range(count)), return_exceptions=True)
-
-    first, second, main = callers
-    if has_metadata:
-        await main(producer.send_many, "t", [b"stored"])
-    fake.always[apis.PRODUCE.name] = NotAuthorized("no writes")
-    await asyncio.gather(first(send_concurrently, 50), second(send_concurrently, 7))
-    assert [await failures(each(producer.flush)) for each in (main, first, second, first)] == [57, 50, 7, 0]
+@SYNC_ONLY
+async def test_a_thread_that_threading_does_not_list_gets_recent_failures_once(producer, call, callers, monkeypatch):
+    await call(producer.send, "missing", b"v")
+    assert await failures(call(producer.flush)) == 1
+    monkeypatch.setattr(threading, "_DummyThread", threading.Thread)
+    assert [await failures(callers[1](producer.flush)) for _ in range(2)] == [1, 0]
 
 
 @ASYNC_ONLY
-async def test_a_replaced_send_nowait_keeps_the_caller(producer, callers):
-    with patch.object(producer, "send_nowait", wraps=producer.send_nowait) as spy:
-        await callers[0](lambda: asyncio.wait_for(producer.send("missing", b"v"), 60))
-    assert [await failures(each(producer.flush)) for each in callers[::-1]] == [1, 0, 1] and spy.called
-
-
-@ASYNC_ONLY
-async def test_a_task_sends_for_itself_after_awaiting_the_call_of_another(producer, callers):
-    caller, helper, main = callers
-    [sending] = await caller(lambda: [producer.send("missing", b"v")])
-    await helper(lambda: sending)
-    for _ in range(2):
-        await helper(producer.send, "missing", b"v")
-    assert [await failures(each(producer.flush)) for each in (main, helper, caller)] == [3, 2, 1]
-
-
-@ASYNC_ONLY
-@pytest.mark.parametrize("name", ["send", "send_and_wait", "send_many"])
-async def test_the_send_methods_behave_as_those_of_any_producer(producer, name):
-    method = getattr(producer, name)
-    assert iscoroutinefunction(method) and signature(method.__func__) == signature(getattr(flyq.Producer, name))
-    with pytest.warns(RuntimeWarning, match=f"'Producer.{name}' was never awaited"):
-        method("t", b"v")
-    with patch.object(flyq.Producer, name) as mock:
-        assert await method("t", b"v") is mock.return_value
-    assert mock.await_args.args == ("t", b"v")
-
-
-async def test_each_record_is_serialized_once(fake):
-    seen = []
-    async with flyq.connect(fake.address) as client:
-        producer = client.producer(raise_errors=True, value_serializer=lambda number: seen.append(number) or b"v")
-        for number in range(200):
-            await producer.send("t", number)
-    assert seen == list(range(200))
-
-
-@ASYNC_ONLY
-async def test_a_task_that_only_flushes_acts_for_its_creator(producer):
+async def test_a_flush_in_a_task_of_its_own_is_its_callers(producer, call):
     await producer.send("missing", b"v")
-    assert await failures(asyncio.create_task(producer.flush(), context=Context())) == 1
+    assert await failures(call(producer.flush)) == 1
     assert [await failures(asyncio.create_task(producer.flush())) for _ in range(2)] == [1, 0]
-    await producer.aclose()
+
+
+def _result(delivery):
+    with pytest.raises(NotAuthorized):
+        delivery.result()
+
+
+@pytest.mark.parametrize("has_metadata", [False, True])
+@pytest.mark.parametrize("topic", ["t", "missing"])
+async def test_only_the_failures_that_a_callback_has_not_read_are_raised(fake, producer, call, topic, has_metadata):
+    def send():
+        first, second, _ = (producer.send_nowait(topic, b"v") for _ in range(3))
+        first.add_done_callback(lambda delivery: delivery.exception())
+        second.add_done_callback(lambda delivery: None)
+
+    await refuse_writes(fake, producer, call, has_metadata)
+    await call(send)
+    assert await failures(call(producer.flush)) == 2
+
+
+async def test_a_failure_that_is_read_after_a_flush_is_not_raised_to_others(fake, producer, callers):
+    sender, other = callers
+    await refuse_writes(fake, producer, other)
+    deliveries = await sender(lambda: [producer.send_nowait("t", b"v") for _ in range(2)])
+    assert await failures(sender(producer.flush)) == 2
+    await sender(_result, deliveries[1])
+    assert await failures(other(producer.flush)) == 1
+
+
+READS = {
+    "first_error": (0, lambda results: results.first_error),
+    "iteration": (0, list),
+    "item": (2, lambda results: results[1]),
+    "length": (3, len),
+}
+
+
+@pytest.mark.parametrize(("unread", "read"), READS.values(), ids=READS)
+async def test_reading_the_results_of_send_many(fake, producer, call, unread, read):
+    await refuse_writes(fake, producer, call)
+    read(await call(producer.send_many, "t", [b"v"] * 3))
+    assert await failures(call(producer.flush)) == unread
+
+
+async def test_a_flush_leaves_a_failure_to_the_caller_that_waits_for_it(fake, producer, callers):
+    sender, other = callers
+    await refuse_writes(fake, producer, other)
+    fake.pause()
+    sending = sender(producer.send_and_wait, "t", b"v")
+    await until(lambda: producer.buffered_bytes)
+    flushing = other(producer.flush)
+    fake.resume()
+    sent, flushed = await asyncio.gather(sending, flushing, return_exceptions=True)
+    assert type(sent) is NotAuthorized and flushed is None
 
 
 @ASYNC_ONLY
-async def test_the_failures_of_ended_tasks_are_counted_in_limited_memory(producer):
-    async def send():
-        await producer.send_many("t", [7])
-
-    for _ in range(500):
-        await asyncio.create_task(send())
-    assert len(producer._writer.failures._histories) + len(producer._writer.failures._senders) < 150
-    assert await failures(producer.flush()) == 500
-
-
-@ASYNC_ONLY
-async def test_a_flush_under_wait_for_is_its_callers_own(producer):
-    await producer.send("missing", b"v")
-    assert await failures(asyncio.wait_for(producer.flush(), 60)) == 1
+@pytest.mark.parametrize(
+    ("method", "record"), [("send_and_wait", b"v"), ("send_many", [b"v"]), ("send_many", [None, b"v", (b"k", b"v")])]
+)
+async def test_a_call_that_has_timed_out_is_not_raised_again(fake, producer, call, method, record):
+    await refuse_writes(fake, producer, call)
+    fake.pause()
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(getattr(producer, method)("t", record), 0.01)
+    fake.resume()
     await producer.flush()
-    async with one_task() as periodic:  # inherits this task's origin
-        await producer.send("missing", b"v")
-        assert await failures(periodic(lambda: asyncio.wait_for(producer.flush(), 60))) == 1
-    assert await failures(asyncio.wait_for(producer.flush(), 60)) == 1
 
 
-async def test_closing_does_not_repeat_the_error_of_a_caller_that_only_flushes(api, producer, callers):
-    sender, flusher, _ = callers
-    await sender(producer.send, "missing", b"v")
-    assert await failures(flusher(producer.flush)) == 1
-    assert await failures(sender(producer.aclose if api is flyq else producer.close)) == 0
-
-
-async def test_raised_and_unraised_failures_are_each_counted_once(producer, callers):
-    sender, other, _ = callers
-    for _ in range(2):
-        await sender(producer.send_many, "t", [7])
-        assert await failures(other(producer.flush)) == 1
-    for each in (sender, other):
-        await each(producer.send_many, "t", [7])
-    assert [await failures(each(producer.flush)) for each in (sender, other, sender)] == [4, 1, 0]
+async def test_the_records_of_a_split_batch_are_read_separately(fake, producer, call):
+    fake.script(apis.PRODUCE, *[RecordTooLarge("too large", {"limit": 500})] * 3)  # whole, both parts, the first part
+    large, small = await call(lambda: [producer.send_nowait("t", value) for value in (bytes(1000), b"v")])
+    await call(small.add_done_callback, lambda delivery: delivery.exception())
+    assert await failures(call(producer.flush)) == 1
+    assert type(await call(large.exception)) is RecordTooLarge
 
 
 @ASYNC_ONLY
-@pytest.mark.slow
-async def test_a_flush_does_not_keep_state_for_each_other_task(producer):
-    async def send_and_flush():
+async def test_unread_failures_are_counted_in_limited_memory_and_stay_readable(producer):
+    kept = [await producer.send_many("t", [7]) for _ in range(150)]
+    for _ in range(2_000):
         await producer.send_many("t", [7])
-        await have_failed.wait()
-        await producer.send("t", b"v")
-        return await failures(producer.flush())
-
-    have_failed = asyncio.Barrier(tasks := 700)
-    tracemalloc.start()
-    try:
-        counts = await asyncio.gather(*(send_and_flush() for _ in range(tasks)))
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert set(counts) == {tasks} and peak < tasks * 20_000
+    assert len(producer._writer.failures._log._failures) < 500
+    assert all(results.first_error for results in kept)
+    assert await failures(producer.flush()) == 2_000
 
 
-@pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
-async def test_a_defect_in_passing_records_on_fails_them(producer, callers, monkeypatch):
+@SYNC_ONLY
+async def test_closing_raises_a_record_that_never_reached_the_buffer(producer, call):
+    await call(producer.send, "t", bytes(600_000))
+    assert await failures(call(producer.close)) == 1
+
+
+@SYNC_ONLY
+async def test_a_defect_in_passing_records_on_fails_them(producer, call, monkeypatch):
     monkeypatch.setattr("flyq.client.producer.writer.Writer.send_or_defer", None)
-    delivery = await callers[0](producer.send, "t", b"v")
-    assert await failures(callers[0](producer.close)) == 1
+    delivery = await call(producer.send, "t", b"v")
+    assert await failures(call(producer.close)) == 1
     assert "TypeError" in str(delivery.exception())
 
 
-@pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
-async def test_closing_counts_the_records_that_a_defect_has_left_queued(producer, callers, monkeypatch):
+@SYNC_ONLY
+async def test_closing_counts_the_records_that_a_defect_has_left_queued(producer, call, monkeypatch):
     monkeypatch.setattr("flyq.sync.delivery.Inbox._take", None)
     monkeypatch.setattr("asyncio.base_events.logger.disabled", True)
-    await callers[0](lambda: [producer.send("t", b"v") for _ in range(3)])
-    assert await failures(callers[0](producer.close)) == 3
+    await call(lambda: [producer.send("t", b"v") for _ in range(3)])
+    assert await failures(call(producer.close)) == 3
     assert isinstance(producer._own_writer._inbox._close_task.exception(), TypeError)
 
 
 @pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
-@pytest.mark.parametrize("api", [flyq.sync], ids=["sync"])
-async def test_an_outdated_accelerator_is_not_used(producer, callers, monkeypatch, caplog):
-    monkeypatch.delattr("flyq.client.producer._records.caller_send")
-    await callers[0](lambda: [producer.send(topic, b"v") for topic in ("t", "missing")])
-    assert [await failures(each(producer.flush)) for each in callers[::-1]] == [1, 0, 1]
+@SYNC_ONLY
+async def test_an_outdated_accelerator_is_not_used(producer, call, monkeypatch, caplog):
+    monkeypatch.delattr("flyq.client.producer._records.REFUSES_SECONDS")
+    await call(lambda: [producer.send(topic, b"v") for topic in ("t", "missing")])
+    assert await failures(call(producer.flush)) == 1
     assert "reinstall FlyQ" in caplog.text
+
+
+@pytest.mark.parametrize("method", ["send", "send_nowait", "send_and_wait"])
+@pytest.mark.parametrize("options", [{"linger_ms": 0}])
+async def test_a_timestamp_in_seconds_is_refused(fake, producer, call, method):
+    async def send(timestamp):
+        await call(partial(getattr(producer, method), "t", b"v", timestamp=timestamp))
+
+    for valid in (5_000, 20 * 86_400_000, int(time.time() * 1000)):
+        await send(valid)
+        with pytest.raises(InvalidRecord, match="is in seconds"):
+            await send(int(time.time()))
+    await call(producer.flush)
+    assert len(fake.topics["t"].logs[0].records()) == 3
+
+
+async def test_send_many_refuses_a_timestamp_in_seconds_and_a_dict(producer, call):
+    results = await call(producer.send_many, "t", [b"v", flyq.Message(b"v", timestamp=int(time.time()))])
+    assert not isinstance(results[0], FlyqError) and "is in seconds" in str(results[1])
+    with pytest.raises(UsageError, match=r"list\(records.items\(\)\)"):
+        await call(producer.send_many, "t", {b"k": b"v"})

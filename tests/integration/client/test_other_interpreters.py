@@ -32,7 +32,7 @@ def handle(record):
 topic, codec, handled = sys.argv[1], flyq.codecs.json(), []
 with flyq.sync.connect(**flyq.connection_settings()) as client:
     client.admin.create_topics({topic: {"num_partitions": 3}})
-    with client.producer(value_serializer=codec, compression="zstd", raise_errors=True) as producer:
+    with client.producer(value_serializer=codec, compression="zstd") as producer:
         with ThreadPoolExecutor(4) as pool:
             list(pool.map(send, range(4)))
     assert sum(len(batch.records) for batch in client.read(topic)) == 8000

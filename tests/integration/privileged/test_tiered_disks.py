@@ -50,7 +50,7 @@ async def test_ten_times_the_disks_survive_a_replaced_broker(kafka_readers, clus
     async with cluster, cluster.connect("", "") as client:
         configs = {"remote.storage.enable": True}
         await client.admin.create_topics({"events": {"num_partitions": 1, "configs": configs}})
-        async with client.producer(raise_errors=True) as producer:
+        async with client.producer() as producer:
             for key in KEYS:
                 await producer.send("events", VALUE, key=key)
 

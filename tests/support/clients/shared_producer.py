@@ -64,7 +64,7 @@ def main():
         shares[hash(key) % len(shares)].append((key, value))
     with (
         flyq.sync.connect(**flyq.connection_settings()) as client,
-        client.producer(raise_errors=True) as producer,
+        client.producer() as producer,
         ThreadPoolExecutor(THREADS + 1) as pool,
     ):
         copies = [pool.submit(copy_in_thread, producer, share) for share in shares[:THREADS]]

@@ -36,6 +36,7 @@ class Run:
     def finish(self, count, error=None):
         """Add attempts whose sends have completed."""
         batch = Batch("out", 0, 0.0, 1.0)
+        batch.count = 1
         batch.finish(0, error)
         self.finished += [Delivery(batch, 0)] * count
 

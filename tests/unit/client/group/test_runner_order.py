@@ -22,6 +22,7 @@ from flyq.client.group.confirmation import Confirmation
 from flyq.client.group.passes import PassRunner
 from flyq.client.group.runner import Runner, RunnerInputs, RunSettings
 from flyq.client.handlers.failure import Failed, Failure
+from flyq.client.output_gate import OutputGate, Outputs
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ProducerSettings
@@ -43,6 +44,7 @@ class Group:
 
     membership = rebalance = None
     group_id = b"g"
+    gate = OutputGate(Outputs(), "")
 
     def __init__(self, keys: str, ordering: str, concurrency: int, shutdown: float, kind: type = PassRunner) -> None:
         self.kind = kind

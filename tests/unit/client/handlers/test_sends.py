@@ -13,7 +13,9 @@ from flyq.errors import DeliveryFailed
 def delivery(topic="out", *, done=True, error=None):
     batch = Batch(topic, 0, 0.0, 0.0)
     batch.add(None, b"", b"", 1, False)
-    batch.done, batch.error, batch.base_offset = done, error, 0
+    batch.base_offset = 0
+    if done:
+        batch.finish(0, error)
     return Delivery(batch, 0)
 
 

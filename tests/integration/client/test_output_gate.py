@@ -1,0 +1,283 @@
+"""A group commits, and a queue accepts, nothing past an unread failure of its client's producers."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import count
+
+import pytest
+
+import flyq
+from flyq.errors import DeliveryFailed, KeyRequired, UnknownGroup
+from flyq.testing import FlyqBroker
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+RECORDS, REFUSED = 10, 5
+_names = count()
+
+
+@pytest.fixture(scope="module")
+def broker():
+    with FlyqBroker() as broker:
+        broker.create_topic("out", configs={"cleanup.policy": "compact"})
+        yield broker
+
+
+@pytest.fixture(autouse=True)
+def short_wait_for_readers(monkeypatch):
+    monkeypatch.setattr("flyq.client.output_gate._READ_SECONDS", 0.05)
+    monkeypatch.setattr("flyq.client.handlers.run._CHECK_SECONDS", 0.02)
+
+
+@pytest.fixture
+def name(broker):
+    """A topic and its group. One record has no key, so the topic `out` refuses it."""
+    broker.create_topic(name := f"in-{next(_names)}")
+    with flyq.sync.connect(broker.bootstrap_servers) as client, client.producer() as producer:
+        producer.send_many(name, [(None if number == REFUSED else b"k%d" % number, b"v") for number in range(RECORDS)])
+    return name
+
+
+@pytest.fixture
+async def client(broker):
+    async with flyq.connect(broker.bootstrap_servers) as client:
+        yield client
+
+
+def consumer_of(client, name, **options):
+    return client.consumer(name, group_id=name, **{"auto_commit_interval_ms": 20, **options})
+
+
+async def committed(client, name):
+    with suppress(UnknownGroup):
+        return sum(max(0, each.offset) for each in (await client.admin.group_offsets(name)).values())
+    return 0
+
+
+async def until_all_committed(client, name):
+    async def is_committed():
+        return await committed(client, name) == RECORDS
+
+    await until(is_committed)
+
+
+async def send(client, producer, record):
+    await producer.send("out", record.value, key=record.key)
+
+
+async def swallow_flush(client, producer, record):
+    await send(client, producer, record)
+    with suppress(DeliveryFailed):
+        await producer.flush()
+
+
+async def closed_producer(client, _, record):
+    with suppress(DeliveryFailed):
+        async with client.producer() as producer:
+            await send(client, producer, record)
+
+
+async def in_a_task(client, producer, record):
+    await asyncio.create_task(send(client, producer, record))
+
+
+HIDING = pytest.mark.parametrize("copy", [send, swallow_flush, closed_producer, in_a_task])
+
+
+@HIDING
+async def test_a_loop_raises(client, name, copy):
+    producer = client.producer(linger_ms=60_000)
+    async with asyncio.timeout(20), consumer_of(client, name) as consumer:
+        with pytest.raises(DeliveryFailed, match="are not committed") as caught:
+            async for record in consumer:
+                await copy(client, producer, record)
+        with pytest.raises(DeliveryFailed):
+            await consumer.getmany()
+    assert type(caught.value.__cause__) is KeyRequired and await committed(client, name) <= REFUSED
+
+
+@HIDING
+@pytest.mark.parametrize("mode", ["attempt", "commit", "exactly_once"])
+async def test_a_run_raises(client, name, copy, mode):
+    other = client.producer()
+    if mode == "exactly_once":
+        options = {"exactly_once": await client.producer(transactional_id=name).__aenter__()}
+        options["producer"] = options["exactly_once"]
+    else:
+        options = {"confirm": mode, "producer": client.producer()}
+
+    async def handle(record, producer):
+        await copy(client, other, record)
+
+    async with asyncio.timeout(20), consumer_of(client, name) as consumer:
+        with pytest.raises(DeliveryFailed):
+            await consumer.run(handle, **options)
+    assert await committed(client, name) <= REFUSED
+
+
+async def read_and_copy(client, consumer):
+    producer = client.producer(linger_ms=60_000)
+    records = [await consumer.getone() for _ in range(RECORDS)]
+    return [await producer.send("out", record.value, key=record.key) for record in records]
+
+
+async def test_a_manual_commit_raises_until_the_failure_is_read(client, name):
+    async with consumer_of(client, name, enable_auto_commit=False) as consumer:
+        deliveries = await read_and_copy(client, consumer)
+        for _ in range(2):
+            with pytest.raises(DeliveryFailed):
+                await consumer.commit()
+        assert await committed(client, name) == 0
+        assert type(deliveries[REFUSED].exception()) is KeyRequired
+        await consumer.commit()
+    assert await committed(client, name) == RECORDS
+
+
+async def test_a_transaction_does_not_commit_the_offsets(client, name):
+    async with (
+        client.producer(transactional_id=name) as producer,
+        consumer_of(client, name, enable_auto_commit=False) as consumer,
+    ):
+        await read_and_copy(client, consumer)
+        with pytest.raises(flyq.errors.TransactionAborted, match="are not committed"):
+            async with producer.transaction() as transaction:
+                transaction.add_offsets(consumer)
+    assert await committed(client, name) == 0
+
+
+async def test_closing_raises_and_a_new_consumer_starts_afresh(client, name):
+    with pytest.raises(DeliveryFailed):
+        async with consumer_of(client, name, auto_commit_interval_ms=600_000) as consumer:
+            await read_and_copy(client, consumer)
+    async with consumer_of(client, name) as consumer:
+        assert [(await consumer.getone()).offset for _ in range(RECORDS)] == list(range(RECORDS))
+    assert await committed(client, name) == RECORDS
+
+
+async def test_a_rebalance_commits_nothing(client, name):
+    await client.admin.alter_group(name, {"heartbeat.interval.ms": "100ms"})
+    async with asyncio.timeout(20), consumer_of(client, name, auto_commit_interval_ms=600_000) as consumer:
+        await read_and_copy(client, consumer)
+        await consumer.subscribe("out")
+        with pytest.raises(DeliveryFailed):
+            async for _ in consumer:
+                pass
+    offsets = await client.admin.group_offsets(name)
+    assert offsets[flyq.TopicPartition(name, 0)].offset == 0
+
+
+async def test_best_effort_does_not_stop_a_group(client, name):
+    producer = client.producer(raise_errors=False)
+    async with consumer_of(client, name) as consumer:
+        for _ in range(RECORDS):
+            await swallow_flush(client, producer, await consumer.getone())
+    assert await committed(client, name) == RECORDS
+
+
+async def test_later_sends_do_not_delay_a_commit(client, name):
+    async def keep_sending():
+        while True:
+            await producer.send("out", b"v", key=b"k")
+            await asyncio.sleep(0)
+
+    producer = client.producer()
+    async with asyncio.timeout(20), consumer_of(client, name) as consumer:
+        sending = asyncio.create_task(keep_sending())
+        await consumer.getone()
+        await consumer.commit()
+        sending.cancel()
+
+
+def reader_of(client, name, kind):
+    return consumer_of(client, name) if kind == "group" else client.worker(name, group_id=name)
+
+
+async def run_until_all_committed(client, name, kind, handle, **options):
+    await client.admin.create_topics({f"{name}-dead": {"num_partitions": 1}})
+    async with reader_of(client, name, kind) as reader:
+        run = asyncio.create_task(reader.run(handle, dead_letter_topic=f"{name}-dead", retry=flyq.Retry(1), **options))
+        await until_all_committed(client, name)
+    await run
+    return [record.key async for batch in client.read(f"{name}-dead") for record in batch.records]
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_running_handler_may_read_its_failure_late(client, name, kind):
+    producer = client.producer()
+
+    async def handle(record):
+        delivery = await producer.send("out", record.value, key=record.key)
+        if record.key is None:
+            await asyncio.sleep(0.5)  # several commits are refused meanwhile
+            assert delivery.exception()
+
+    assert await run_until_all_committed(client, name, kind, handle) == []
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+@pytest.mark.parametrize("ending", ["returns", "raises", "flushes"])
+async def test_the_sends_of_a_failed_attempt_do_not_stop_the_run(client, name, kind, ending):
+    async def handle(record, producer):
+        for _ in range(3):
+            await producer.send("out", record.value, key=record.key)
+        if ending == "flushes":
+            await producer.flush()
+            assert record.key is not None, "the flush has not raised"
+        if ending == "raises" and record.key is None:
+            raise ValueError
+
+    assert await run_until_all_committed(client, name, kind, handle, producer=client.producer()) == [None]
+
+
+async def jobs_left(client, name):
+    """Return the offset and attempt of each job up to the refused one."""
+    found = []
+    async with asyncio.timeout(20), client.worker(name, group_id=name) as worker:
+        async for job in worker:
+            found.append((job.record.offset, job.attempt))
+            await job.accept()
+            if job.record.offset == REFUSED:
+                break
+    return found
+
+
+@HIDING
+async def test_a_worker_raises_and_returns_its_jobs(client, name, copy):
+    producer = client.producer(linger_ms=60_000)
+    async with asyncio.timeout(20), client.worker(name, group_id=name) as worker:
+        with pytest.raises(DeliveryFailed, match="are not accepted"):
+            await worker.run(lambda record: copy(client, producer, record), dead_letter_topic=None)
+    assert (REFUSED, 1) in await jobs_left(client, name)
+
+
+async def test_accept_raises(client, name):
+    producer = client.producer(linger_ms=60_000)
+    async with asyncio.timeout(20), client.worker(name, group_id=name) as worker:
+        with pytest.raises(DeliveryFailed):
+            async for job in worker:
+                await send(client, producer, job.record)
+                await job.accept()
+    assert job.record.offset == REFUSED and (REFUSED, 1) in await jobs_left(client, name)
+
+
+@pytest.mark.parametrize("way", ["loop", "group", "queue", "closing"])
+async def test_the_synchronous_client_with_a_pool(broker, client, name, way):
+    def copy():
+        def handle(record):
+            pool.submit(producer.send, "out", record.value, key=record.key).result()
+
+        with flyq.sync.connect(broker.bootstrap_servers) as blocking, ThreadPoolExecutor(2) as pool:
+            producer = blocking.producer(linger_ms=60_000)
+            with flyq.sync.timeout(20), reader_of(blocking, name, "queue" if way == "queue" else "group") as reader:
+                if way in ("group", "queue"):
+                    reader.run(handle, dead_letter_topic=None)
+                for record in reader:
+                    handle(record)
+                    if way == "closing" and record.offset == RECORDS - 1:
+                        break
+
+    with pytest.raises(DeliveryFailed, match="will be delivered again"):
+        await asyncio.to_thread(copy)
+    assert await committed(client, name) <= REFUSED
