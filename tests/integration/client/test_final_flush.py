@@ -11,7 +11,7 @@ import click
 import pytest
 
 import flyq
-from flyq.errors import ClientClosed, DeliveryFailed, InvalidRecord, NotAuthorized, UnknownTopic, UsageError
+from flyq.errors import ClientClosed, DeliveryFailed, InvalidRecord, NotAuthorized, UnknownTopic
 from flyq.protocol import apis
 from tests.support.clients.fake_broker import HANG, FakeBroker
 from tests.support.commands import environment
@@ -109,9 +109,9 @@ async def test_a_connection_that_a_large_request_occupies_is_not_a_silent_cluste
 
 @CLIENTS
 @ENDS
-async def test_a_silent_cluster_ends_the_wait_with_one_logged_error(fake, set_default, caplog, api, end):
+async def test_a_silent_cluster_ends_best_effort_with_one_logged_error(fake, set_default, caplog, api, end):
     set_default("CLOSE", 100)
-    async with opened(api, fake.address, delivery_timeout_ms=LONG_MS) as (client, producer):
+    async with opened(api, fake.address, raise_errors=False, delivery_timeout_ms=LONG_MS) as (client, producer):
         await call(producer, "send_and_wait", "t", b"first")
         fake.pause()
         deliveries = [await call(producer, "send", "t", b"v") for _ in range(3)]
@@ -127,7 +127,7 @@ async def test_a_silent_cluster_ends_the_wait_with_one_logged_error(fake, set_de
 async def test_an_interruption_keeps_the_fixed_timeout_and_its_own_error(fake, set_default, api, end, error):
     set_default("CLOSE", 20)
     fake.always[apis.PRODUCE.name] = HANG
-    async with opened(api, fake.address, raise_errors=True, delivery_timeout_ms=LONG_MS) as (client, producer):
+    async with opened(api, fake.address, delivery_timeout_ms=LONG_MS) as (client, producer):
         delivery = await call(producer, "send", "t", b"v")
         await finish(client, producer, end, error)
         assert isinstance(delivery.exception(), ClientClosed)
@@ -139,7 +139,7 @@ async def test_a_timeout_of_the_caller_is_fixed_even_if_it_equals_the_default(fa
     set_default("CLOSE", 20)
     fake.always[apis.PRODUCE.name] = HANG
     options = {"close_timeout_ms": 20 if given_to == "connect" else None}
-    async with opened(api, fake.address, options, raise_errors=True, delivery_timeout_ms=LONG_MS) as (_, producer):
+    async with opened(api, fake.address, options, delivery_timeout_ms=LONG_MS) as (_, producer):
         await call(producer, "send", "t", b"v")
         with pytest.raises(DeliveryFailed, match="1 record failed; first cause: ClientClosed"):
             await call(producer, "close", 20 if given_to == "close" else None)
@@ -155,7 +155,7 @@ async def test_a_cancellation_limits_a_call_of_aclose(fake, set_default, when):
 
     set_default("CLOSE", 20)
     fake.always[apis.PRODUCE.name] = HANG
-    async with opened(flyq, fake.address, raise_errors=True, delivery_timeout_ms=LONG_MS) as (_, producer):
+    async with opened(flyq, fake.address, delivery_timeout_ms=LONG_MS) as (_, producer):
         delivery, task = await producer.send("t", b"v"), asyncio.create_task(work())
         await fake.until(lambda: fake.seen(apis.PRODUCE))
         task.cancel()
@@ -169,7 +169,7 @@ async def test_a_flush_that_timed_out_limits_the_closing_that_it_causes(fake, se
     set_default("CLOSE", 20)
     fake.always[apis.PRODUCE.name] = HANG
     with pytest.raises(flyq.errors.DeliveryTimeout):
-        async with opened(flyq, fake.address, raise_errors=True, delivery_timeout_ms=5000) as (_, producer):
+        async with opened(flyq, fake.address, delivery_timeout_ms=5000) as (_, producer):
             delivery = await producer.send("t", b"v")
             await producer.flush(1)
     assert isinstance(delivery.exception(), ClientClosed)
@@ -265,7 +265,7 @@ async def test_only_a_timeout_of_the_caller_includes_the_time_in_the_queue(fake,
     delay_writes(fake, 0.05)
     async with opened(flyq, fake.address, max_request_bytes=1024, delivery_timeout_ms=timeout_ms) as (_, producer):
         results = await producer.send_many("t", [bytes(800)] * 50)
-    assert (results.first_error is None) == (stored(fake) == 50) == (timeout_ms is None)
+        assert (results.first_error is None) == (stored(fake) == 50) == (timeout_ms is None)
 
 
 @pytest.mark.slow
@@ -290,26 +290,26 @@ async def test_the_backlog_of_one_partition_does_not_delay_older_records_of_anot
     assert [request.partitions[0].partition for request in fake.seen(apis.PRODUCE)[1:]] == [0, 0, 1, 0, 0]
 
 
-# -- raise_errors -----------------------------------------------------------------------------------------
+# -- failures ---------------------------------------------------------------------------------------------
 
 
 @CLIENTS
 @pytest.mark.parametrize("end", [*ENDS.args[1], "flush"])
 async def test_failures_are_raised_once_with_their_number_and_first_cause(fake, api, end):
     fake.script(apis.PRODUCE, NotAuthorized("no writes"))
-    async with opened(api, fake.address, raise_errors=True) as (client, producer):
+    async with opened(api, fake.address) as (client, producer):
         await call(producer, "send_many", "t", [b"refused"] * 2)
         assert isinstance((await call(producer, "send_many", "t", [b"stored", 7])).first_error, InvalidRecord)
         await call(producer, "send", "missing", b"v")
-        with pytest.raises(DeliveryFailed, match="4 records failed; first cause: NotAuthorized: no writes") as raised:
+        with pytest.raises(DeliveryFailed, match="3 records failed; first cause: NotAuthorized: no writes") as raised:
             await (call(producer, "flush") if end == "flush" else finish(client, producer, end))
         await call(producer, "flush")
-    assert raised.value.details["records"] == 4 and isinstance(raised.value.__cause__, NotAuthorized)
+    assert raised.value.details["records"] == 3 and isinstance(raised.value.__cause__, NotAuthorized)
     assert stored(fake) == 1
 
 
 async def test_a_record_that_the_blocking_producer_rejects_later_is_counted(fake):
-    async with opened(flyq.sync, fake.address, raise_errors=True, buffer_memory=1024) as (_, producer):
+    async with opened(flyq.sync, fake.address, buffer_memory=1024) as (_, producer):
         await call(producer, "send", "t", bytes(2000))
         with pytest.raises(DeliveryFailed, match="1 record failed; first cause: RecordTooLarge"):
             await call(producer, "close")
@@ -318,7 +318,7 @@ async def test_a_record_that_the_blocking_producer_rejects_later_is_counted(fake
 async def test_the_client_raises_the_failures_of_a_dropped_producer(fake):
     async with opened(flyq.sync, fake.address) as (client, _):
         with pytest.warns(ResourceWarning):
-            await asyncio.to_thread(lambda: client.producer(raise_errors=True).send("missing", b"v"))
+            await asyncio.to_thread(lambda: client.producer().send("missing", b"v"))
             await until(lambda: client._connection.inboxes[0].has_ended)
         later = await call(client, "producer")
         await call(later, "close")
@@ -327,16 +327,20 @@ async def test_the_client_raises_the_failures_of_a_dropped_producer(fake):
 
 
 async def test_every_flush_that_waits_for_a_failed_record_raises(fake):
-    async with opened(flyq, fake.address, raise_errors=True) as (_, producer):
+    async with opened(flyq, fake.address) as (_, producer):
+
+        async def flush():
+            await producer.flush()
+
         producer.send_nowait("missing", b"v")
-        errors = await asyncio.gather(producer.flush(), producer.flush(), return_exceptions=True)
+        errors = await asyncio.gather(*(asyncio.create_task(flush()) for _ in range(2)), return_exceptions=True)
     assert [type(error.__cause__) for error in errors] == [UnknownTopic] * 2
 
 
 @CLIENTS
-async def test_raise_errors_waits_through_an_outage(fake, set_default, api):
+async def test_closing_waits_through_an_outage(fake, set_default, api):
     set_default("CLOSE", 100)
-    async with opened(api, fake.address, raise_errors=True) as (_, producer):
+    async with opened(api, fake.address) as (_, producer):
         fake.pause()
         await call(producer, "send", "t", b"v")
         asyncio.get_running_loop().call_later(0.6, fake.resume)
@@ -344,7 +348,16 @@ async def test_raise_errors_waits_through_an_outage(fake, set_default, api):
         assert stored(fake) == 1
 
 
-async def test_a_transactional_producer_refuses_raise_errors(fake):
-    async with flyq.connect(fake.address) as client:
-        with pytest.raises(UsageError, match="a failed transaction raises"):
-            client.producer(transactional_id="id", raise_errors=True)
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("ending", "raise_errors", "code"),
+    [("", True, 120), (".exception()", True, 0), ("", False, 0), ("\nraise ValueError", True, 1)],
+    ids=["unread", "read", "best effort", "exception"],
+)
+async def test_a_failure_at_exit_sets_the_status_and_skips_no_cleanup(fake, tmp_path, ending, raise_errors, code):
+    unclosed = f"file = open({str(tmp_path / 'file')!r}, 'w'); file.write('buffered')\n"
+    script = f"{unclosed}producer.send('missing', b'v'){ending}"
+    async with program(script, fake.address, 5_000, raise_errors) as process:
+        _, errors = await process.communicate()
+    assert (process.returncode, stored(fake), (tmp_path / "file").read_text()) == (code, 1, "buffered")
+    assert (b"the delivery of 1 record failed" in errors) == (ending != ".exception()")

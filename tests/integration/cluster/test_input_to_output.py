@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 import flyq
-from flyq.client.settings import ConsumerSettings, ProducerSettings
+from flyq.client.settings import DEFAULT_CLOSE_TIMEOUT_MS, ConsumerSettings, ProducerSettings
 from flyq.host.ports import reserved_ports
 from tests.support.clients import record_movers as ways
 from tests.support.clusters.cluster import ProcessCluster
@@ -234,7 +234,7 @@ with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"], client_id="copier")
     options = {"exactly_once": producer} if mode == "exactly_once" else {"confirm": mode}
     options |= {"producer": producer, "retry": flyq.Retry(2, "10ms"), "dead_letter_topic": "dead"}
     group = {"group_id": "g", "auto_commit_interval_ms": 500}
-    with client.consumer("in", auto_offset_reset="earliest", **group) as consumer:
+    with client.consumer("in", **group) as consumer:
         consumer.run(copy, batch_size=20, batch_wait_ms=50, **options)
 """
 
@@ -368,3 +368,83 @@ async def test_records_arrive_through_a_database_outage_with_a_rebalance_and_a_s
     order = None if way == "queue" else itemgetter(0)
     is_equal = sorted(output, key=order) == sorted((each for each in records if each not in bad), key=order)
     assert is_equal, f"{len(output)} of {len(records) - len(bad)} records arrived, or they were changed or reordered"
+
+
+_PLAIN_PROGRAMS = """
+import os, sys, flyq
+def copy(record):
+    producer.send("out", record.value, key=record.key)
+with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"]) as client, client.producer() as producer:
+    if sys.argv[1] == "load":
+        for line in open("input", "rb"):
+            key, value = line.split()
+            producer.send("in", value, key=key)
+        print("closing", flush=True)
+    elif sys.argv[1] == "queue":
+        with client.worker("in", group_id="g") as worker:
+            worker.run(copy, dead_letter_topic=None)
+    else:
+        with client.consumer("in", group_id="g") as consumer:
+            if sys.argv[1] == "run":
+                consumer.run(copy)
+            for record in consumer:
+                copy(record)
+"""
+
+
+@pytest.mark.parametrize("way", ["loop", *(pytest.param(way, marks=pytest.mark.heavy) for way in ("run", "queue"))])
+async def test_default_arguments_lose_nothing_to_a_restart_a_rebalance_and_refused_output(tmp_path, way):
+    async def start(name):
+        env, pipe = environment(FLYQ_BOOTSTRAP_SERVERS=",".join(site.addresses)), asyncio.subprocess.PIPE
+        with (tmp_path / "errors").open("ab") as log:
+            command = sys.executable, "-c", _PLAIN_PROGRAMS, name
+            programs.append(await asyncio.create_subprocess_exec(*command, env=env, cwd=tmp_path, stdout=pipe, stderr=log))
+        return programs[-1]
+
+    async def has_members(count):
+        with contextlib.suppress(flyq.errors.UnknownGroup):
+            return len((await admin.describe_groups(["g"]))["g"].members) == count
+        return False
+
+    async def has_committed(count):
+        return sum(each.offset for each in (await admin.group_offsets("g")).values()) >= count
+
+    programs = []
+    async with Site(tmp_path, ways.sync_client, defaults).started() as site, asyncio.timeout(200):
+        admin, node, loaded = site.client.admin, site.cluster.nodes[1], site.records[:200]
+        later = [*site.records[200:300], (b"key-0", bytes(20_000)), *site.records[300:400]]
+        await admin.create_topics({topic: {"num_partitions": ways.PARTITIONS} for topic in ("in", "out")})
+        await admin.alter_configs("out", {"max.message.bytes": 10_000})
+        if way != "queue":
+            await admin.alter_group("g", {"heartbeat.interval.ms": "200ms"})
+        (tmp_path / "input").write_bytes(b"".join(b"%s %s\n" % record for record in loaded))
+        try:
+            site.link.rate = 20_000  # the records are still undelivered when the program begins to close
+            loader = await start("load")
+            await loader.stdout.readline()
+            await node.kill()
+            site.link.rate = None
+            await asyncio.sleep(DEFAULT_CLOSE_TIMEOUT_MS / 1000 + 1)  # longer than best effort waits
+            await node.start()
+            assert await loader.wait() == 0
+
+            first = await start(way)
+            await until(lambda: has_members(1), seconds=60)
+            second = await start(way)
+            await until(lambda: has_members(2), seconds=60)
+            assert (await site.client.producer().send_many("in", later)).first_error is None
+            # Each member gets the refused record in turn, because the other does not commit it.
+            assert [await first.wait(), await second.wait()] == [1, 1]
+            assert (tmp_path / "errors").read_text().count("flyq.model.errors.DeliveryFailed") >= 2
+
+            await admin.alter_configs("out", {"max.message.bytes": 100_000})
+            await start(way)
+            await until(lambda: has_committed(len(loaded) + len(later)), seconds=60)
+        finally:
+            for program in programs:
+                with contextlib.suppress(ProcessLookupError):
+                    program.kill()
+                await program.communicate()
+        output = set(await site.stored())
+    is_equal = output == {*loaded, *later}
+    assert is_equal, f"{len(output)} of {len(loaded) + len(later)} records arrived"

@@ -95,7 +95,7 @@ def test_threads(client: sync.Client, topic: str, settings: dict[str, Any]) -> N
 )
 def test_an_error_names_the_parameter(client: sync.Client, topic: str, name: str, wrong: Any) -> None:
     record = {"value": b"v", name: wrong}
-    with client.producer() as producer:
+    with client.producer(raise_errors=False) as producer:
         with pytest.raises(e.InvalidRecord, match=name):
             producer.send(topic, **record)
         results = producer.send_many(topic, [b"a", flyq.Message(**record), b"b"])

@@ -54,7 +54,7 @@ def test_failures_have_been_reported_after_flush(address):
         events.append(event.kind)
 
     client = sync.connect(address, on_state=on_state)
-    with client, client.producer() as producer:
+    with client, client.producer(raise_errors=False) as producer:
         producer.send("missing", b"v")
         producer.flush()
         assert events[-1] == "delivery_failed"
@@ -114,7 +114,7 @@ def test_log_records_beyond_the_limit_are_counted(client, caplog, monkeypatch, b
 def test_failed_deliveries_are_reported_beyond_the_limit(address, topic, monkeypatch, blocked):
     monkeypatch.setattr("flyq.sync.callbacks._MAX_REPORTS", 0)
     events = []
-    with sync.connect(address, on_state=events.append) as client, client.producer(max_request_bytes=10_000) as producer:
+    with sync.connect(address, on_state=events.append) as client, client.producer(raise_errors=False, max_request_bytes=10_000) as producer:
         for _ in range(20):
             producer.send(topic, bytes(20_000))
         blocked.set()

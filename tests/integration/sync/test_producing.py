@@ -108,7 +108,7 @@ def test_a_small_buffer_holds_threads_back(client: sync.Client, topic: str) -> N
 
 @pytest.mark.parametrize("call", ["buffered_bytes", "send_nowait"])
 def test_records_that_leave_the_inbox_during_a_call_count_once(silent: sync.Client, monkeypatch, call: str) -> None:
-    with silent.producer(buffer_memory=20_000) as producer:
+    with silent.producer(raise_errors=False, buffer_memory=20_000) as producer:
         caller, background, resume = threading.current_thread(), current(), threading.Event()
         inbox, original = producer._writer._inbox, Writer.buffered_bytes.fget
 
@@ -133,7 +133,7 @@ def test_records_that_leave_the_inbox_during_a_call_count_once(silent: sync.Clie
 def test_records_keep_their_buffer_space_while_they_are_routed(silent: sync.Client, monkeypatch) -> None:
     sizes: queue.Queue[int] = queue.Queue()
     resume, original = threading.Event(), Accumulator.append
-    with silent.producer(buffer_memory=20_000) as producer:
+    with silent.producer(raise_errors=False, buffer_memory=20_000) as producer:
 
         def append(*arguments: Any) -> Any:
             sizes.put(producer.buffered_bytes)
@@ -150,7 +150,7 @@ def test_records_keep_their_buffer_space_while_they_are_routed(silent: sync.Clie
 
 def test_concurrent_sends_cannot_take_the_same_buffer_space(silent: sync.Client, monkeypatch) -> None:
     original = Inbox.buffered_bytes
-    with silent.producer(buffer_memory=4096) as producer:
+    with silent.producer(raise_errors=False, buffer_memory=4096) as producer:
 
         def before_another_send(inbox: Inbox) -> int:
             monkeypatch.setattr(Inbox, "buffered_bytes", original)
@@ -196,7 +196,7 @@ def test_partitioner_errors(client: sync.Client, topic: str, monkeypatch, error)
 
 def test_a_full_buffer(silent: sync.Client) -> None:
     """An interrupted send has not taken its record; closing ends waits for room."""
-    with silent.producer(buffer_memory=4096) as producer:
+    with silent.producer(raise_errors=False, buffer_memory=4096) as producer:
         first = producer.send_nowait("t", bytes(3000))
         with pytest.raises(e.BufferFull, match="no room for 3"):
             producer.send_nowait("t", bytes(3000))
@@ -225,7 +225,7 @@ def test_a_full_buffer(silent: sync.Client) -> None:
 
 def test_closing_the_client_waits_for_a_producer_that_another_thread_closes(silent: sync.Client) -> None:
     """What had time by that is not given up earlier, neither here nor where records wait for room."""
-    producer = silent.producer(buffer_memory=4096)
+    producer = silent.producer(raise_errors=False, buffer_memory=4096)
     producer.send_nowait("t", bytes(3000))
     waits = threading.Thread(target=lambda: producer.send("t", bytes(3000)).exception(10))
     waits.start()
@@ -294,7 +294,7 @@ def test_callbacks(client: sync.Client, topic: str) -> None:
         if len(callbacks) == 2:
             all_called.set()
 
-    with client.producer(linger_ms=50) as producer:
+    with client.producer(raise_errors=False, linger_ms=50) as producer:
         deliveries = [producer.send(topic, b"v"), producer.send("nowhere", b"v")]
         for delivery in deliveries:
             delivery.add_done_callback(call_soon)
@@ -306,7 +306,7 @@ def test_callbacks(client: sync.Client, topic: str) -> None:
 
 def test_waiting_has_a_timeout(silent: sync.Client) -> None:
     """A broker that does not respond. A wait that times out removes nothing from the buffer."""
-    with silent.producer(delivery_timeout_ms=LONG_MS) as producer:
+    with silent.producer(raise_errors=False, delivery_timeout_ms=LONG_MS) as producer:
         delivery = producer.send("t", b"v")
         before = time.monotonic()
         with pytest.raises(TimeoutError):
@@ -346,7 +346,7 @@ def test_partitions(client: sync.Client) -> None:
 
 def test_a_send_that_times_out_while_the_loop_is_blocked_is_not_sent(client: sync.Client, topic: str) -> None:
     blocked, resume = threading.Event(), threading.Event()
-    with client.producer(buffer_memory=4096) as producer:
+    with client.producer(raise_errors=False, buffer_memory=4096) as producer:
         producer.send_and_wait(topic, b"first")
         producer._writer.background.call_soon(lambda: (blocked.set(), resume.wait(LONG_SECONDS)))
         blocked.wait(LONG_SECONDS)
@@ -370,7 +370,7 @@ def test_a_backlog_with_kept_and_discarded_deliveries(client: sync.Client, topic
     """The accelerator packs queued records into blocks, and reuses the deliveries that the caller has discarded."""
     sent = [(b"%d" % n, (("h", bytes(n * 37 % 9000 if n > 500 else 1)),)) for n in range(800)]
     resume, kept, called, refused = threading.Event(), {}, {}, []
-    with client.producer() as producer:
+    with client.producer(raise_errors=False) as producer:
         if topic_is_open:
             producer.send_many(topic, [])
         producer._writer.background.call_soon(lambda: resume.wait(LONG_SECONDS))

@@ -91,7 +91,7 @@ def test_spans(send: Send, client: sync.Client, topic: str, provider, exporter, 
 
 
 def test_failed_sends_after_tracing_is_enabled_late(client: sync.Client, topic: str, exporter, enable) -> None:
-    with client.producer() as producer:
+    with client.producer(raise_errors=False) as producer:
         producer.send(topic, b"v").result()
         untraced_at = SystemClock().wall_ms()
         while SystemClock().wall_ms() == untraced_at:

@@ -47,7 +47,7 @@ _CONFIRM_AT_COMMIT = f"""
 import os, flyq
 {_HANDLERS}
 with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"]) as client, client.producer() as producer:
-    with client.consumer("in", group_id="copiers", auto_offset_reset="earliest") as consumer:
+    with client.consumer("in", group_id="copiers") as consumer:
         consumer.run(copy_in_thread, producer=producer, confirm="commit")
 """
 PARTITIONS = 4

@@ -54,7 +54,7 @@ def copy_in_handlers(client, producer, count):
             consumer.close()
 
     handled = set()
-    with client.consumer("in", group_id="copiers", auto_offset_reset="earliest") as consumer:
+    with client.consumer("in", group_id="copiers") as consumer:
         consumer.run(handle, concurrency=8)
 
 
