@@ -5,6 +5,7 @@ Other checkers count from the acknowledged records, so they cannot see a program
 
 import asyncio
 import contextlib
+import math
 import re
 import signal
 import sys
@@ -398,7 +399,9 @@ async def test_default_arguments_lose_nothing_to_a_restart_a_rebalance_and_refus
         env, pipe = environment(FLYQ_BOOTSTRAP_SERVERS=",".join(site.addresses)), asyncio.subprocess.PIPE
         with (tmp_path / "errors").open("ab") as log:
             command = sys.executable, "-c", _PLAIN_PROGRAMS, name
-            programs.append(await asyncio.create_subprocess_exec(*command, env=env, cwd=tmp_path, stdout=pipe, stderr=log))
+            programs.append(
+                await asyncio.create_subprocess_exec(*command, env=env, cwd=tmp_path, stdout=pipe, stderr=log)
+            )
         return programs[-1]
 
     async def has_members(count):
@@ -423,7 +426,7 @@ async def test_default_arguments_lose_nothing_to_a_restart_a_rebalance_and_refus
             loader = await start("load")
             await loader.stdout.readline()
             await node.kill()
-            site.link.rate = None
+            site.link.rate = math.inf
             await asyncio.sleep(DEFAULT_CLOSE_TIMEOUT_MS / 1000 + 1)  # longer than best effort waits
             await node.start()
             assert await loader.wait() == 0

@@ -114,7 +114,10 @@ def test_log_records_beyond_the_limit_are_counted(client, caplog, monkeypatch, b
 def test_failed_deliveries_are_reported_beyond_the_limit(address, topic, monkeypatch, blocked):
     monkeypatch.setattr("flyq.sync.callbacks._MAX_REPORTS", 0)
     events = []
-    with sync.connect(address, on_state=events.append) as client, client.producer(raise_errors=False, max_request_bytes=10_000) as producer:
+    with (
+        sync.connect(address, on_state=events.append) as client,
+        client.producer(raise_errors=False, max_request_bytes=10_000) as producer,
+    ):
         for _ in range(20):
             producer.send(topic, bytes(20_000))
         blocked.set()
