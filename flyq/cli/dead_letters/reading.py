@@ -13,7 +13,7 @@ from flyq.cli.dead_letters.replays import LetterSummary, needing_content
 from flyq.client.consumer.bounded import BoundedRead
 from flyq.client.records import ConsumerRecord
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled, fingerprint
-from flyq.model.errors import OffsetOutOfRange, UnknownPartition, UnknownTopic
+from flyq.model.errors import OffsetOutOfRange, UnknownGroup, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import CLOCK_SKEW_MS, KIB, MAX_DECOMPRESSED_BYTES, MIB
 
@@ -99,11 +99,16 @@ async def _read_positions(
         }
 
 
-async def groups_by_topic(client: Client) -> dict[str | None, set[bytes]]:
-    """Return the groups that subscribe to each topic or have offsets in it, as far as the user may describe them."""
+async def groups_by_topic(client: Client, *, raise_errors: bool = False) -> dict[str | None, set[bytes]]:
+    """Return the groups that subscribe to each topic or have offsets in it, as far as the user may describe them.
+
+    With `raise_errors`, a listed group that cannot be described raises its `FlyqError`.
+    """
     found: dict[str | None, set[bytes]] = {}
     names = [listing.group for listing in await client.admin.list_groups() if listing.group != DEAD_LETTER_GROUP]
     for group in (await client.admin.describe_groups(names, raise_errors=False)).values() if names else ():
+        if raise_errors and group.error is not None and not isinstance(group.error, UnknownGroup):
+            raise group.error
         for topic in (*(tp.topic for tp in group.offsets), *(name for it in group.members for name in it.topics)):
             found.setdefault(topic, set()).add(group.group)
     return found

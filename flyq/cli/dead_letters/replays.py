@@ -16,11 +16,13 @@ class Destination(NamedTuple):
     """Where to replay: `topic`, or else each letter's source. `partition_counts` has the topics that exist.
 
     If `addressed`, the records are only for the groups in which they failed. `readers` has each topic's groups.
+    `all_groups` accepts that other groups handle the records again.
     """
 
     topic: str | None
     partition_counts: Mapping[str, int]
     addressed: bool = False
+    all_groups: bool = False
     readers: Mapping[str | None, Collection[bytes]] = {}
 
     def reaches_group(self, letter: LetterSummary) -> bool:
@@ -121,6 +123,14 @@ def _in_source_order(replays: list[Replay]) -> list[Replay]:
 
 def failed_groups(replay: Replay) -> list[bytes]:
     return sorted({letter.group for letter in replay if letter.group})
+
+
+def needing_choice(replays: Iterable[Replay], destination: Destination) -> list[Replay]:
+    """Return the replays that go back to their source topic, unless the user has chosen the groups for them."""
+    if destination.addressed or destination.all_groups:
+        return []
+    with_source = (replay for replay in replays if replay[0].source_topic in destination.partition_counts)
+    return [replay for replay in with_source if destination.topic in (None, replay[0].source_topic)]
 
 
 def other_groups(replays: Iterable[Replay], destination: Destination) -> Counter[bytes]:

@@ -155,7 +155,7 @@ class Settler:
         source, groups = letter.failure.source_topic, failed_groups(replay)
         topic, partition = destination.topic or source, letter.failure.source_partition
         if destination.addressed and not groups:
-            return "it does not name its group; replay it without --only-failed-groups"
+            return "it does not name its group; replay it with --all-groups instead"
         if topic is None:
             return "it does not name its source topic; use --to"
         if topic not in destination.partition_counts:
@@ -163,7 +163,7 @@ class Settler:
         if destination.addressed and not destination.reaches_group(replay[0]):  # every handler would skip it
             return (
                 f"group {id_text(groups[0])} no longer reads {topic}, or you may not describe it; "
-                "start it, allow `describe`, or replay without --only-failed-groups"
+                "start it, allow `describe`, or replay with --all-groups instead"
             )
         if (record := await content_of(self._client, letter)) is None:
             return f"it has no copy of the record, which is no longer in {source}"

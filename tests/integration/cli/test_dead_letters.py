@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 import urllib.request
+from unittest.mock import AsyncMock
 from urllib.parse import quote
 
 import pytest
@@ -20,9 +21,10 @@ from flyq.cli.dead_letters import plan, reading, settling
 from flyq.cli.dead_letters.reading import scan
 from flyq.cli.dead_letters.replays import Destination
 from flyq.cli.dead_letters.settling import Settler
+from flyq.client.admin.admin import Admin
 from flyq.client.producer.transaction import Transaction
 from flyq.model.dead_letters import skips_replay
-from flyq.model.errors import FencedProducer, OffsetOutOfRange
+from flyq.model.errors import FencedProducer, NotAvailable, OffsetOutOfRange
 from flyq.model.ids import TopicPartition
 from tests.support.brokers.pages import page
 from tests.support.commands import START_SECONDS, environment
@@ -282,7 +284,32 @@ def test_the_letters_of_a_deleted_group_stay_waiting(flyq, address, topic, dlq, 
     fail(address, topic, dlq, ("deleted", 0, 0), (topic, 0, 0), ("deleted", 1, 0))
     result = flyq("dead-letters", "replay", dlq, *options.split(), "-y")
     assert (waiting(flyq, dlq), written(flyq, topic), result.code) == ([0, 1], ["0"], code)
-    assert flyq("dead-letters", "replay", dlq, "-g", "deleted", "-y").out == b"replayed 2 of 2 letters\n"
+    assert (
+        flyq("dead-letters", "replay", dlq, "-g", "deleted", "--all-groups", "-y").out == b"replayed 2 of 2 letters\n"
+    )
+
+
+@pytest.mark.parametrize("choice", ["--only-failed-groups", "--all-groups"])
+def test_a_replay_for_other_groups_needs_a_choice(flyq, address, topic, dlq, choice):
+    failed, healthy = f"{topic}-shipping", f"{topic}-billing"
+    for group in failed, healthy:
+        store_offsets(flyq, group, topic)
+    fail(address, topic, dlq, (failed, 0, 0))
+    for options in [], ["--to", topic]:
+        refused = flyq("dead-letters", "replay", dlq, "--all", "-y", *options)
+        assert refused.code == 2 and f"again: {healthy} (1 record); nothing was replayed" in refused.err
+    assert (waiting(flyq, dlq), written(flyq, topic)) == ([0], [])
+    assert flyq("dead-letters", "replay", dlq, "--all", "-y", choice).code == 0
+    assert written(flyq, topic) == ["0"]
+
+
+def test_a_replay_is_refused_if_the_groups_are_unavailable(flyq, address, topic, dlq, monkeypatch):
+    fail(address, topic, dlq, ("a", 0, 0))
+    monkeypatch.setattr(Admin, "list_groups", AsyncMock(side_effect=NotAvailable("no controller")))
+    refused = flyq("dead-letters", "replay", dlq, "--all", "-y")
+    assert refused.code and "cannot check which groups" in refused.err
+    assert written(flyq, topic) == []
+    assert flyq("dead-letters", "replay", dlq, "--all", "-y", "--all-groups").code == 0
 
 
 def test_a_record_that_failed_in_two_groups_is_written_once_and_in_order(flyq, address, topic, dlq, monkeypatch):

@@ -27,7 +27,7 @@ REPLAY_ACLS = [
     Acl("User:app", Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, "flyq-dead-letters.dead"),
     WRITE_ORDERS,
 ]
-REPLAY = ("-m", "flyq", "dead-letters", "replay", "dead", "--all", "-y")
+REPLAY = ("-m", "flyq", "dead-letters", "replay", "dead", "--all", "--all-groups", "-y")
 
 
 @pytest.fixture
@@ -87,6 +87,17 @@ async def test_a_replay_names_each_missing_permission(secure, operator, python):
         await operator.admin.alter_acls([acl])
     assert await outcome(await python(*REPLAY)) == (0, "")
     assert await keys(operator) == [0, 1, 2]
+
+
+async def test_a_replay_is_refused_if_groups_may_be_hidden(secure, operator, python):
+    await secure.user("app", REPLAY_ACLS)
+    await write_letters(operator, 1, 1)
+    undecided = [word for word in REPLAY if word != "--all-groups"]
+    code, errors = await outcome(await python(*undecided))
+    assert code and "you may not describe every group" in errors
+    await operator.admin.alter_acls([Acl("User:app", Operation.DESCRIBE, ResourceKind.GROUP, "*")])
+    assert await outcome(await python(*undecided)) == (0, "")
+    assert await keys(operator) == [0]
 
 
 async def test_a_replay_waits_for_a_read_quota(secure, operator, python):
