@@ -64,12 +64,30 @@ def test_every_command_counts(flyq: Flyq, tmp_path: Path, command: str, count: s
     assert "own:" not in done.err
 
 
-def test_a_script_is_only_warned(flyq: Flyq, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    "command",
+    [
+        "topics alter paid -c retention.ms=30",
+        "configs alter paid -c retention.bytes=1",
+        "topics alter paid -c cleanup.policy=compact",
+        "configs alter table --remove cleanup.policy",
+        "configs alter --cluster -c retention.ms=30",
+    ],
+)
+def test_a_script_needs_yes(flyq: Flyq, command: str) -> None:
+    describe = "admin", "configs", "describe", "paid", "table"
+    before = flyq(*describe).out
+    done = flyq("admin", *command.split(), stdin=b"y\n")
+    assert done.code == 2 and "Pass --yes to confirm" in done.err
+    assert flyq(*describe).out == before
+
+
+def test_yes_still_shows_the_preview(flyq: Flyq, monkeypatch: pytest.MonkeyPatch) -> None:
     async def refuse(self: Admin) -> None:
         raise NotAvailable("no controller")
 
     monkeypatch.setattr(Admin, "list_groups", refuse)
-    done = flyq("admin", "topics", "alter", "script", "-c", "retention.ms=30", "--format", "json", stdin=b"n\n")
+    done = flyq("admin", "topics", "alter", "script", "-c", "retention.ms=30", "--format", "json", "--yes")
     assert done.code == 0
     assert json.loads(done.out) == {"results": [{"name": "script", "result": "changed", "error": None}]}
     assert "about 10 of 10" in done.err
@@ -88,11 +106,9 @@ def test_a_script_is_only_warned(flyq: Flyq, monkeypatch: pytest.MonkeyPatch) ->
         ("missing -c retention.ms=30", False),
     ],
 )
-def test_no_needless_question(flyq: Flyq, monkeypatch: pytest.MonkeyPatch, arguments: str, succeeds: bool) -> None:
-    asked: list[str] = []
-    monkeypatch.setattr("flyq.cli.admin.deletion.settings.can_ask", lambda: True)
-    monkeypatch.setattr("flyq.cli.admin.deletion.settings.confirm_or_continue", asked.append)
-    assert (flyq("admin", "topics", "alter", *arguments.split()).code == 0, asked) == (succeeds, [])
+def test_no_needless_question(flyq: Flyq, arguments: str, succeeds: bool) -> None:
+    done = flyq("admin", "topics", "alter", *arguments.split())
+    assert (done.code == 0) == succeeds and "Pass --yes" not in done.err
 
 
 def test_compaction_that_deletes_only_later_is_not_silent(flyq: Flyq) -> None:

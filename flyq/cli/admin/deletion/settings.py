@@ -13,7 +13,6 @@ from flyq.cli.admin.previews import show_topic_warnings
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import note
 from flyq.cli.common.results import error_of
-from flyq.cli.common.timed_prompt import can_ask, confirm_or_continue
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import FlyqError, InvalidConfig, NotAuthorized
 from flyq.model.reports.limits import abbreviate
@@ -50,7 +49,7 @@ async def alter_topics(
     send = partial(client.admin.alter_topics, dict.fromkeys(names, spec), timeout_ms=timeout_ms, raise_errors=False)
     changes = {**_relevant_changes(values, removed), **_end_of_tiering(values, removed)}
     affected = await _preview_topics(client, names, changes, dry_run=dry_run)
-    if not (dry_run or yes) and (partitions or (affected and can_ask())):
+    if not (dry_run or yes) and (partitions or affected):
         checked = await send(validate_only=True)
         if all(outcome.error for outcome in checked.values()):
             return checked
@@ -60,7 +59,7 @@ async def alter_topics(
         if partitions:
             confirm(f"{risk}Adding partitions changes key routing, and cannot be undone. Add partitions?", yes=False)
         elif affected:
-            confirm_or_continue(f"{risk}Continue?")
+            confirm(f"{risk}Continue?", yes=False)
     outcomes = await send(validate_only=dry_run)
     show_topic_warnings(outcomes.values())
     return outcomes
