@@ -11,8 +11,8 @@ from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from flyq.cli.common.output import note
 from flyq.cli.produce.backlog import Backlog
-from flyq.cli.produce.load_warnings import LoadWarnings
 from flyq.cli.produce.outcome import Outcome
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.results import RecordLocations
@@ -60,13 +60,16 @@ class BlockSender:
         producer: Producer,
         topic: str,
         outcome: Outcome,
-        warnings: LoadWarnings,
         *,
         partition: int | None = None,
         keep_partitions: bool = False,
     ) -> None:
-        self._producer, self._topic, self._outcome, self._warnings = producer, topic, outcome, warnings
-        self._partition, self._keep_partitions = partition, keep_partitions
+        self._producer = producer
+        self._topic = topic
+        self._outcome = outcome
+        self._partition = partition
+        self._keep_partitions = keep_partitions
+        self._has_moved_key = False
         self._backlog = Backlog(lambda: producer.buffered_bytes)
 
     async def send(self, block: Block) -> bool:
@@ -117,16 +120,17 @@ class BlockSender:
             size = sum(map(len, records))
         else:
             size = sum([len(record.value or b"") + len(record.key or b"") for record in records])
-            self._check_timestamps(records, first_number)
         named = list(map(block.partitions.get, range(start, stop))) if block.partitions and partition is None else []
         self._watch(_Run(first_number, block.lines[start:stop], locations, named, size / count, _clock.monotonic()))
         return count
 
-    def _check_timestamps(self, messages: Sequence[Message], first_number: int) -> None:
-        now_ms = _clock.wall_ms()
-        for number, message in enumerate(messages, first_number):
-            if type(message.timestamp) is int:
-                self._warnings.check_timestamp(number, message.timestamp, now_ms)
+    def _warn_of_moved_key(self, number: int, old: int, new: int) -> None:
+        if not self._has_moved_key:
+            self._has_moved_key = True
+            note(
+                f"flyq: warning: keys change partition: record {number} came from partition {old} and went to {new}; "
+                "to prevent that, use --keep-partitions and a topic with as many partitions as the source"
+            )
 
     def _watch(self, run: _Run) -> None:
         """Follow the first record in each batch. The run's other records in that batch come directly after it."""
@@ -143,7 +147,7 @@ class BlockSender:
 
     def _on_batch(self, run: _Run, first: int, count: int, has_moved_key: bool, delivery: Delivery) -> None:
         batch = run.locations.batches[first]
-        if batch.error is not None or batch.moved or (has_moved_key and not self._warnings.has_moved_key):
+        if batch.error is not None or batch.moved or (has_moved_key and not self._has_moved_key):
             self._count_each(run, batch)
         else:
             self._outcome.succeed(run.first_number + first, round(run.mean_size * count), delivery.result(), count)
@@ -162,8 +166,6 @@ class BlockSender:
         record = block.records[index]
         message = Message(record) if type(record) is bytes else record
         number = self._outcome.start(block.lines[index])
-        if message.timestamp is not None:
-            self._check_timestamps([message], number)
         try:
             delivery = await self._producer.send(
                 self._topic,
@@ -186,4 +188,4 @@ class BlockSender:
         result = delivery.result()
         self._outcome.succeed(number, size, result)
         if named_partition is not None and result.partition != named_partition:
-            self._warnings.key_moved(number, named_partition, result.partition)
+            self._warn_of_moved_key(number, named_partition, result.partition)

@@ -18,13 +18,16 @@ if TYPE_CHECKING:
     from flyq.model.messages.core import TopicDescription
 
 
-async def warn_of_other_hash(cluster: Cluster, topic: TopicDescription, partitioner: str) -> None:
-    """Sample the topic's keys. `partitioner` overrides the topic's. A failed sample does not affect the write."""
+async def warn_of_other_hash(cluster: Cluster, topic: TopicDescription, partitioner: str) -> bool:
+    """Sample the topic's keys, and return whether another hash has placed them.
+
+    `partitioner` overrides the topic's. A failed sample does not affect the write.
+    """
     configs = {key: entry.value for key, entry in topic.configs.items()}
     partitioner = partitioner or configs.get("partitioner", "")
     is_compacted = "compact" in configs.get("cleanup.policy", "")
     if not (is_compacted and len(topic.partitions) > 1 and topic.may_read and hash_of(partitioner)):
-        return
+        return False
     sample = KeySample(len(topic.partitions), WRITE_SAMPLE.records)
     tps = [TopicPartition(topic.name, each.partition) for each in topic.partitions if each.leader is not None]
     with suppress(FlyqError, TimeoutError):
@@ -33,3 +36,4 @@ async def warn_of_other_hash(cluster: Cluster, topic: TopicDescription, partitio
                 sample.add(tp.partition, await batches_before(cluster, tp, end, WRITE_SAMPLE.bytes))
     if warning := mismatch_warning(sample, topic.name, partitioner, "--partitioner"):
         note(f"flyq: warning: {warning}")
+    return warning is not None

@@ -105,8 +105,10 @@ class Outcome:
 
     def written_before(self, fatal_error: FlyqError) -> str:
         """Return the end of the message for invalid input, which says whether running again would repeat records."""
-        if not isinstance(fatal_error, UsageError) or not self.produced:
+        if not isinstance(fatal_error, UsageError):
             return ""
+        if not self.produced:
+            return "" if self.started else " (nothing was written)"
         return f" ({self.produced} earlier record(s) were written)"
 
     def exit_code(self, fatal_error: FlyqError | None) -> int:

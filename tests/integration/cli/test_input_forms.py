@@ -53,7 +53,6 @@ def test_a_json_document_is_refused_as_a_record_and_stored_as_a_value(flyq: Flyq
 
 def test_suspicious_input_gets_a_warning(flyq: Flyq, topic: str) -> None:
     assert "no newline" in flyq("produce", topic, "--text", stdin=b"a\rb\r").err
-    assert "not seconds" in flyq("produce", topic, "-f", "json", '{"value":"x","timestamp":1714564800}').err
 
 
 def test_unknown_json_fields_never_become_tombstones(flyq: Flyq, topic: str) -> None:

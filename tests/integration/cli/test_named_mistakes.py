@@ -44,7 +44,8 @@ def test_a_tombstone_for_a_key_of_another_hash(flyq, topic, patient, name):
     fill(flyq, topic, name)
     for number in range(4):
         done = flyq("produce", topic, "-k", f"c{number}", "-Z", "")
-        assert done.code == 0 and f"pass --partitioner {name}, or" in done.err and "chance" not in done.err
+        assert done.code == 2 and f"pass --partitioner {name}, or" in done.err and "chance" not in done.err
+        assert "message 1 is a tombstone" in done.err and "nothing was written" in done.err
     assert flyq("produce", topic, "-k", "c1", "-Z", "", "--partitioner", name) == (0, b"", "")
     flyq("admin", "configs", "alter", topic, "-c", f"partitioner={name}")
     assert flyq("produce", topic, "-k", "c2", "-Z", "") == (0, b"", "")

@@ -69,12 +69,12 @@ def test_keys_headers_and_formats(flyq: Flyq, topic: str) -> None:
 
 def test_json_lines_can_be_copied_from_topic_to_topic(flyq: Flyq, topic: str) -> None:
     record = {"key": {"base64": "/w=="}, "value": None, "headers": [["a", "1"]], "timestamp": 1_700_000_000_000}
-    flyq("produce", topic, "-f", "json", stdin=json.dumps(record).encode())
+    flyq("produce", topic, "-f", "json", "--allow-expired", stdin=json.dumps(record).encode())
     lines = flyq("consume", topic, "-o", "start", "-e", "-f", "json").out
     found = json.loads(lines)
     assert {key: found[key] for key in record} == record
     copy = topic + "-copy"
-    assert flyq("produce", copy, "--create-topic", "-f", "json", stdin=lines).code == 0
+    assert flyq("produce", copy, "--create-topic", "-f", "json", "--allow-expired", stdin=lines).code == 0
     assert json.loads(flyq("consume", copy, "-o", "start", "-e", "-f", "json").out)["timestamp"] == 1_700_000_000_000
 
 
@@ -109,7 +109,7 @@ def test_nulls(flyq: Flyq, topic: str) -> None:
 def test_offsets(flyq: Flyq, topic: str) -> None:
     for number in range(10):
         record = {"value": str(number), "timestamp": 1_700_000_000_000 + number * 1000}
-        flyq("produce", topic, "-p", 0, "-f", "json", stdin=json.dumps(record).encode())
+        flyq("produce", topic, "-p", 0, "-f", "json", "--allow-expired", stdin=json.dumps(record).encode())
     for where, expected in {
         "start": "0123456789", "end": "", "7": "789", "-3": "789", "-99": "0123456789",
         "@1700000005000": "56789", "@1700000004001:1700000007000": "56", "@1700000099000": "",

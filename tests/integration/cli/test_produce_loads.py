@@ -19,20 +19,31 @@ def dump(count=30, **fields):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("setting", "warnings"),
+    ("setting", "is_refused"),
     [
-        ("retention.ms=7d", 1),
-        ("retention.ms=60d", 0),
-        ("retention.ms=-1", 0),
-        ("cleanup.policy=compact", 0),
-        ("message.timestamp.type=LogAppendTime", 0),
+        ("retention.ms=7d", True),
+        ("retention.ms=60d", False),
+        ("retention.ms=-1", False),
+        ("cleanup.policy=compact", False),
+        ("message.timestamp.type=LogAppendTime", False),
     ],
 )
-def test_expired_records(flyq, topic, setting, warnings):
+def test_expired_records(flyq, topic, setting, is_refused):
     assert flyq("admin", "configs", "alter", topic, "-c", setting, "-y").code == 0
     lines = dump(2) + dump(timestamp=int(time.time() - 30 * 86_400) * 1000)
     done = flyq("produce", topic, "-f", "json", "-p", 0, stdin=lines)
-    assert (done.code, done.err.count("\n"), done.err.count("record 3 has the timestamp")) == (0, warnings, warnings)
+    assert (done.code, done.err.count("\n")) == ((3, 1) if is_refused else (0, 0))
+    assert ("line 3 has the timestamp" in done.err and "2 earlier record(s) were written" in done.err) == is_refused
+    assert flyq("produce", topic, "-f", "json", "-p", 0, "--allow-expired", stdin=lines).code == 0
+
+
+def test_timestamps_in_seconds_are_refused_unless_they_are_replaced(flyq, topic):
+    started_ms = int(time.time()) * 1000
+    lines = dump(1, timestamp=started_ms // 1000)
+    done = flyq("produce", topic, "-f", "json", "--allow-expired", stdin=lines)
+    assert done.code == 2 and "is in seconds" in done.err and "nothing was written" in done.err
+    assert flyq("produce", topic, "-f", "json", "--new-timestamps", stdin=lines).code == 0
+    assert int(flyq("consume", topic, "-o", "start", "-e", "-f", "%d\\n").out) >= started_ms
 
 
 def test_only_keys_that_move_cause_a_warning(flyq, topic):

@@ -15,7 +15,12 @@ def put(flyq: Flyq, topic: str, *numbers: int) -> None:
     """Records whose times are their numbers, in turn over the partitions."""
     for number in numbers:
         record = {"value": str(number), "timestamp": 1_700_000_000_000 + number}
-        assert flyq("produce", topic, "-p", number % 3, "-f", "json", stdin=json.dumps(record).encode()).code == 0
+        assert (
+            flyq(
+                "produce", topic, "-p", number % 3, "-f", "json", "--allow-expired", stdin=json.dumps(record).encode()
+            ).code
+            == 0
+        )
 
 
 def test_the_newest_of_all_partitions_in_order(flyq: Flyq, topic: str) -> None:

@@ -6,7 +6,6 @@ import pytest
 
 from flyq.cli.common.progress import Progress
 from flyq.cli.produce.block_sender import Block, BlockSender
-from flyq.cli.produce.load_warnings import LoadWarnings
 from flyq.cli.produce.outcome import Outcome
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.results import RecordLocations
@@ -41,7 +40,7 @@ async def load(named_partitions=None):
     """Send records 1 to 6, from lines 10 to 60."""
     producer, outcome = TwoBatches(), Outcome(Progress("produced", enabled=False))
     block = Block([b"%d" % n for n in range(1, 7)], range(10, 70, 10), named_partitions or {})
-    assert await BlockSender(producer, "t", outcome, LoadWarnings({})).send(block)
+    assert await BlockSender(producer, "t", outcome).send(block)
     return outcome, *producer.batches
 
 

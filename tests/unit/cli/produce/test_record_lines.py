@@ -161,10 +161,11 @@ def test_an_ignored_destination_or_delimiter_gets_one_warning(capsys: pytest.Cap
     assert "ignoring -K" in delimiter and 'ignoring the field "partition"' in partition
 
 
-def test_only_an_implicit_tombstone_gets_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
-    for line, warns in ((b'{"key": "k"}', True), (b'{"key": "k", "value": null}', False)):
-        assert plain("json")(line) == Message(None, b"k")
-        assert ("tombstone" in capsys.readouterr().err) == warns
+def test_a_tombstone_needs_an_explicit_null() -> None:
+    assert plain("json")(b'{"key": "k", "value": null}') == Message(None, b"k")
+    for line in b'{"key": "k"}', b'{"headers": {"source": "shop"}}':
+        with pytest.raises(UsageError, match='has no "value" field'):
+            plain("json")(line)
 
 
 def test_headers_of_options() -> None:
