@@ -1658,6 +1658,7 @@ class Admin:
         replace: bool = False,
         standby: bool = False,
         include_revoked: bool = False,
+        allow_open_access: bool = False,
         offset_gap: int = 0,
         store_topics: Mapping[str, str] | None = None,
         history: str | None = None,
@@ -1679,8 +1680,8 @@ class Admin:
             rename: New names for some of the topics, by their names in the backup.
             replace: Replace topics that exist. Their records are first copied to `NAME.replaced-ID`.
             standby: Copy only the new records, and leave the topics closed. A later call without it opens them.
-            include_revoked: Also restore the tokens that this cluster has deleted since the backup, and
-                the grants of users that were deleted and created again.
+            include_revoked: Also restore the users, tokens and ACLs that this cluster has deleted since the backup.
+            allow_open_access: Restore although the original cluster enforced ACLs and this one does not.
             offset_gap: Leave this many offsets unused in each partition, so that new records do not take those of lost
                 ones, and no running consumer skips them. It has no effect with `standby`.
             store_topics: `NAME:PARTITIONS` for each directory of a remote store that lacks a description, or `NAME`
@@ -1699,7 +1700,7 @@ class Admin:
             StorageFull: The disks have no room to `replace` a topic. Nothing was changed.
             UsageError: `standby` is combined with `replace` or `rename`, the cluster would be its own standby, or
                 `offset_gap` is not from 0 to 2**31 - 1. Or a remote store needs `store_topics`, `history` or
-                `skip_objects`.
+                `skip_objects`. Or the restore needs `allow_open_access`.
             UnsupportedVersion: The backup is too old for `standby`.
             UnknownTopic: The backup lacks one of `topics`, or a topic in `rename` is not being restored.
             TopicExists: A topic exists in the cluster, and `replace` is not set. Without `topics`, a topic that has
@@ -1719,6 +1720,7 @@ class Admin:
             replace=replace,
             standby=standby,
             include_revoked=include_revoked,
+            allow_open_access=allow_open_access,
             offset_gap=offset_gap,
         )
         skipped = [skip_objects] if isinstance(skip_objects, str) else list(skip_objects)

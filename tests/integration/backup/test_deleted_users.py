@@ -45,7 +45,10 @@ async def test_an_earlier_backup_revives_nothing_for_a_recreated_user(tmp_path: 
         await admin.create_user("shop")
 
         warnings = "\n".join(await admin.restore_backup(tmp_path / "backup"))
-        assert "the tokens of user shop are skipped" in warnings and "user mistake was deleted after" in warnings
+        assert "the tokens of user shop are skipped" in warnings and "user mistake is skipped" in warnings
+        assert list(await admin.describe_users()) == ["shop"] and not await admin.describe_tokens()
+        warnings = "\n".join(await admin.restore_backup(tmp_path / "backup", include_revoked=True))
+        assert "user mistake was deleted after" in warnings
         assert [token.user for token in (await admin.describe_tokens()).values()] == ["mistake"]
         assert (await Remote(client).metadata()).revocations.keys() == {"shop", "mistake"}
 
@@ -69,8 +72,8 @@ async def test_the_original_cluster_gets_revoked_access_only_on_request(tmp_path
         await admin.delete_user("kim")
         await admin.create_user("kim")
 
-        assert sum("--include-revoked" in warning for warning in await admin.restore_backup(path)) == 2
-        assert await access(client) == ([], acls - {("User:kim", True)})
+        assert sum("--include-revoked" in warning for warning in await admin.restore_backup(path)) == 3
+        assert await access(client) == ([], acls - {("User:kim", True), ("User:kim", False)})
         output = await admin_command(client, "backup", "restore", path, "--include-revoked", "--yes")
         for text in f"backup {backup.backup_id} of 2", " s old", f"back token {token}", f"back ACL `{grants[1]}`":
             assert text in output

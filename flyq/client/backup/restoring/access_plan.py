@@ -7,16 +7,14 @@ from msgspec.structs import astuple
 from flyq.model.inputs.times import format_time_ms
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.security import AclInfo
-from flyq.model.security import EVERY_USER, Acl, Operation, ResourceKind, user_principal
-
-_ADVICE = "to restore it, pass --include-revoked"
+from flyq.model.security import EVERY_USER, Acl, Operation, ResourceKind
 
 
 class AccessPlan:
     """Adds to `additions` what `target` lacks of `source`, for a restore by the user `principal`.
 
-    `withhold` is for a cluster that once had all of that, where a missing token has been deleted. It leaves out such
-    tokens, and the grants of a user whose name now belongs to another.
+    `withhold` is for a cluster that once had all of that, where a missing user, token or ACL has been deleted. It
+    leaves those out, with a warning for each.
     """
 
     def __init__(
@@ -49,10 +47,17 @@ class AccessPlan:
         if others:
             self.warnings.append(f"this cluster keeps credentials that the backup lacks: {', '.join(others)}")
 
+    def _report_withheld(self, entry: str) -> None:
+        self.warnings.append(
+            f"{entry} is skipped, because it was deleted after the backup; to restore it, pass --include-revoked"
+        )
+
     def _add_users(self) -> None:
         users = {user.name: user for user in self._target.users}
         for user in self._source.users:
-            if user.name not in users:
+            if user.name not in users and self._withhold:
+                self._report_withheld(f"user {user.name}")
+            elif user.name not in users:
                 self._additions.users.append(user)
             elif user != users[user.name]:
                 self.warnings.append(f"user {user.name} already exists and keeps its current password")
@@ -60,22 +65,14 @@ class AccessPlan:
     def _add_acls(self, principal: str) -> None:
         source, target = self._source, self._target
         present = set(map(astuple, target.acls))
-        # Passwords are salted, so a user with the backup's hash is the same one, which an earlier run brought back.
-        originals = {user.name: user for user in source.users if user.scram or user.scram_sha512}
-        others = {
-            user_principal(u.name) for u in target.users if u.name in self._deleted and u != originals.get(u.name)
-        }
         # Add the deny ACLs first, so that an interrupted restore never grants more than a complete one.
         for acl in sorted(source.acls, key=lambda acl: acl.allow):
             if target.acls_enforced and _locks_out(acl, principal):
                 self.warnings.append(f"the ACL `{acl_text(acl)}` is skipped because it would lock you out")
             elif astuple(acl) in present:
                 continue
-            elif self._withhold and acl.allow and acl.principal in others:
-                self.warnings.append(
-                    f"the ACL `{acl_text(acl)}` is skipped, because its user was deleted and created again after the "
-                    f"backup; {_ADVICE}"
-                )
+            elif self._withhold:
+                self._report_withheld(f"the ACL `{acl_text(acl)}`")
             else:
                 self._additions.acls.append(acl)
 
@@ -106,11 +103,8 @@ class AccessPlan:
         present = {token.token_id for token in target.tokens}
         missing = [token for token in source.tokens if token.token_id not in present]
         for token in (token for token in missing if token.user not in recreated):
-            if self._withhold and token.user not in returning:
-                self.warnings.append(
-                    f"token {token.token_id} of user {token.user} is skipped, because it was deleted after the backup; "
-                    f"{_ADVICE}"
-                )
+            if self._withhold:
+                self._report_withheld(f"token {token.token_id} of user {token.user}")
             else:
                 additions.tokens.append(token)
         for name in sorted(recreated & {token.user for token in missing}):

@@ -37,7 +37,7 @@ class RestoreOptions(NamedTuple):
     With `replace`, an existing topic is replaced, and its records are kept in another topic. `standby` copies only
     records, and leaves the topics closed. `include_revoked` also restores what `AccessPlan` would withhold.
     `offset_gap` offsets stay unused after the records of each partition. `from_store` says that the manifest stands
-    for a remote store.
+    for a remote store. `allow_open_access` accepts a cluster that enforces no ACLs, although the original did.
     """
 
     topics: Sequence[str] | None = None
@@ -49,6 +49,7 @@ class RestoreOptions(NamedTuple):
     standby: bool = False
     include_revoked: bool = False
     offset_gap: int = 0
+    allow_open_access: bool = False
     from_store: bool = False
 
     def check(self) -> None:
@@ -98,7 +99,7 @@ class RestorePlan:
     created. They are replaced without `options.replace`. `closed_logs` has the partitions of its closed topics.
     `is_original` says that the backup is from this cluster's own past.
 
-    Raises `TopicExists`, `GroupHasMembers`, or for a wrong new name `UnknownTopic`, `InvalidName` or `UsageError`.
+    Raises `TopicExists`, `GroupHasMembers`, `UsageError`, or for a wrong new name `UnknownTopic` or `InvalidName`.
     """
 
     def __init__(
@@ -149,14 +150,18 @@ class RestorePlan:
         if options.access:
             self._add_access(principal, is_original=is_original)
         self._warn_of_renamed_access()
-        if self._source.acls_enforced and not target.acls_enforced:
-            self.warnings.append(
-                "the original cluster enforced ACLs, but this one does not: anyone can access the restored topics"
-            )
+        self._check_open_access()
         if self.is_failover and (count := sum(topic.standby for topic in affected)):
             self.warnings.append(
                 f"this restore ends the standby for {count} topic(s), which cannot follow backups afterwards; to keep "
                 "the standby, pass --standby"
+            )
+
+    def _check_open_access(self) -> None:
+        if self._source.acls_enforced and not (self._target.acls_enforced or self._options.allow_open_access):
+            raise UsageError(
+                "the original cluster enforced ACLs, but this one does not, so anyone could access the restored "
+                "topics; nothing was restored; secure this cluster, or pass --allow-open-access"
             )
 
     def _add_access(self, principal: str, *, is_original: bool) -> None:

@@ -55,6 +55,15 @@ def test_an_existing_topic_is_in_the_way_unless_it_is_unused_or_replaced():
     assert planned(existing=EXISTING, replace=True).replaced == [EXISTING]
 
 
+@pytest.mark.parametrize("options", [{}, {"standby": True}, {"access": False}])
+def test_protected_topics_are_restored_into_an_open_cluster_only_on_request(options):
+    manifest = Manifest(BACKUP_ID, 0, ClusterMetadata("source", acls_enforced=True), {})
+    with pytest.raises(UsageError, match="--allow-open-access"):
+        RestorePlan(manifest, ClusterMetadata("open"), RestoreOptions(**options), "", NOW_MS)
+    RestorePlan(manifest, ClusterMetadata("open"), RestoreOptions(**options, allow_open_access=True), "", NOW_MS)
+    RestorePlan(manifest, ClusterMetadata("secured", acls_enforced=True), RestoreOptions(**options), "", NOW_MS)
+
+
 def test_a_standby_topic_of_another_cluster_is_refused_as_such():
     standby = replace(EXISTING, incomplete=True, standby=True, restored_from="other")
     with pytest.raises(UsageError, match="follows another cluster"):
