@@ -15,7 +15,7 @@ from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX
 from flyq.model.limits import MAX_CONFIG_VALUE
 from flyq.model.tiered_config import TIERED_DEFAULTS, split_tiered
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, canonical_config, kafka_maximum
-from flyq.model.units import parse_duration_ms, parse_size, parse_stored_size
+from flyq.model.units import parse_milliseconds, parse_size, parse_stored_size
 
 _UNLIMITED = ("-1", "forever", "unlimited", "never", "infinite", LONG_MAX)
 
@@ -99,7 +99,7 @@ def is_retention_period(key: str) -> bool:
 
 
 def _duration_ms(key: str, text: str) -> int:
-    return parse_duration_ms(text, could_mean_months=is_retention_period(key))
+    return parse_milliseconds(text, could_mean_months=is_retention_period(key))
 
 
 def _rewrite_validator(validator: str) -> str:

@@ -1,7 +1,7 @@
 """Durations and sizes: `7d`, `1h30m`, `PT1H`; `1GiB`, `512Mi`, `4096`.
 
-`parse_duration_ms` and `parse_size` read user input. The `parse_stored_` functions read replicated metadata: what they
-accept and return must never change, or the same log would replay to different states.
+`parse_duration_ms`, `parse_milliseconds` and `parse_size` read user input. The `parse_stored_` functions read
+replicated metadata: what they accept and return must never change, or the same log would replay to different states.
 """
 
 from __future__ import annotations
@@ -47,12 +47,11 @@ _ISO_DURATION = re.compile(rf"p(?:{_AMOUNT}w)?(?:{_AMOUNT}d)?(?:t(?:{_AMOUNT}h)?
 _MONTHS_OR_YEARS = re.compile(r"[0-9]\s*(y|yrs?|years?|mos?|months?)\b|\Ap[0-9.]+[ym]")
 
 
-def parse_duration_ms(text: str | int, *, default_unit: str = "ms", could_mean_months: bool = False) -> int:
-    """Parse a duration such as `90m`, `1h30m`, `7 days` or `PT1H`.
+def parse_duration_ms(text: str, *, could_mean_months: bool = False) -> int:
+    """Parse a duration such as `90m`, `1h30m`, `7 days` or `PT1H`. Only 0 needs no unit.
 
     Args:
         text: What the user wrote.
-        default_unit: The unit of a bare number.
         could_mean_months: True if the user could mean months. The unit `M` is then refused instead of read as minutes.
 
     Returns:
@@ -61,9 +60,19 @@ def parse_duration_ms(text: str | int, *, default_unit: str = "ms", could_mean_m
     Raises:
         ConfigError: The text is not a duration, or is ambiguous.
     """
+    duration_ms = parse_milliseconds(text, could_mean_months=could_mean_months)
+    number = _clean(text)
+    if re.fullmatch(rf"[+-]?{_AMOUNT}", number) and float(number):
+        spellings = f"{number}ms, {number}s or {number}d" if could_mean_months else f"{number}ms or {number}s"
+        raise ConfigError(f"{number} needs a unit, as in {spellings}")
+    return duration_ms
+
+
+def parse_milliseconds(text: str | int, *, could_mean_months: bool = False) -> int:
+    """Like `parse_duration_ms`, for a setting whose name gives the unit of a plain number, such as `retention.ms`."""
     text = str(text)
     check_unambiguous(text, could_mean_months=could_mean_months)
-    total = _sum_terms(text, _DURATION_MS, default_unit, iso=True)
+    total = _sum_terms(text, _DURATION_MS, "ms", iso=True)
     if total is None:
         cause = " (months and years vary in length: use days)" if _MONTHS_OR_YEARS.search(_clean(text)) else ""
         raise ConfigError(_invalid(text, "duration", _DURATION_EXAMPLES) + cause)

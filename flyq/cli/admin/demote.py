@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from flyq.cli.common.durations import option_duration_ms
-from flyq.cli.common.options import dry_run_option, format_option, usage_errors, with_admin
+from flyq.cli.common.options import dry_run_option, format_option, option_duration_ms, with_admin
 from flyq.cli.common.output import JSON, emit_json, note
 from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_NODE_ID
@@ -41,8 +40,7 @@ async def demote(
     least two. It keeps replicating, and no data moves. The broker need not be reachable, and stays demoted after a
     restart.
     """
-    with usage_errors("--suspend"):
-        suspend_ms = None if suspend is None else option_duration_ms("--suspend", suspend, default_unit="s")
+    suspend_ms = None if suspend is None else option_duration_ms("--suspend", suspend)
     changed = await client.admin.demote_broker(broker_id, cancel=cancel, validate_only=dry_run, suspend_ms=suspend_ms)
     if changed:
         result = ("would be " if dry_run else "") + ("returned" if cancel else "demoted")

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 from flyq.client.arguments import checked, to_seconds, wrong_type
 from flyq.client.periodic.cron import cron_tick_after
 from flyq.host.clock import SystemClock
-from flyq.model.errors import FlyqError, UsageError
+from flyq.model.errors import ConfigError, FlyqError, UsageError
 from flyq.model.names import SCHEDULES_PREFIX, check_changeable, check_topic_name
 from flyq.model.units import parse_duration_ms
 from flyq.records.builder import record_size
@@ -22,6 +22,13 @@ STATE_PREFIX = SCHEDULES_PREFIX
 
 _MAX_NAME = 255
 _MAX_INTERVAL_SECONDS = 366 * 86_400
+
+
+def _interval_seconds(every: str) -> float:
+    try:
+        return parse_duration_ms(every, could_mean_months=True) / 1000
+    except ConfigError as error:
+        raise UsageError(f"every: {error.message}") from None
 
 
 @final
@@ -69,10 +76,7 @@ class Schedule:
             record_size(self.key, self.value, self.headers)
             if (every is None) == (cron is None) or (cron is None) == bool(zone):
                 raise UsageError('specify either every, or cron with a zone such as "UTC"')
-            if isinstance(every, str):
-                seconds = parse_duration_ms(every, default_unit="s", could_mean_months=True) / 1000
-            else:
-                seconds = float(to_seconds(every or 0))
+            seconds = _interval_seconds(every) if isinstance(every, str) else float(to_seconds(every or 0))
             if cron is None and not 1 <= seconds <= _MAX_INTERVAL_SECONDS:
                 raise UsageError(f"every must be from 1 second to 366 days, not {every!r}")
             self._every_ms = round(seconds * 1000)

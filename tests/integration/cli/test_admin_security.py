@@ -85,7 +85,7 @@ def test_token_lifecycle(flyq: Flyq, user: str) -> None:
 @pytest.mark.parametrize(
     ("option", "why"),
     [
-        (("--expires", "90"), "of 90 ms is too short; use a duration such as 30d"),
+        (("--expires", "90ms"), "of 90 ms is too short; use a duration such as 30d"),
         (("--expires", "0s"), "of 0 ms is too short"),
         (("--note", "für die Seiten"), "printable ASCII"),
         (("--note", "pages\n"), "printable ASCII"),

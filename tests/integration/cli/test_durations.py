@@ -1,4 +1,4 @@
-"""Every option that takes a duration warns about a number without a unit, or refuses it."""
+"""Every option that takes a duration refuses a number without a unit."""
 
 from __future__ import annotations
 
@@ -8,31 +8,35 @@ import click
 import pytest
 
 from flyq.cli.root import root
+from flyq.program.exit_codes import USAGE
 
 pytestmark = pytest.mark.slow
 
-CASES = {
-    "admin brokers demote 1 --cancel --dry-run --suspend 3600": ("seconds", "1h"),
-    "admin tokens create nobody --dry-run --expires 3600": ("milliseconds", "3.6s"),
-    "admin tokens alter 0123456789abcdef --dry-run --expires 3600": ("milliseconds", "3.6s"),
-    "admin groups reset-offsets g t --dry-run --by-duration 120": ("milliseconds", "0.12s"),
-    "admin topics list --timeout 90000": ("milliseconds", "1m30s"),
-    "top --once --interval 200": ("milliseconds", "0.2s"),
-    "exporter --topics ( --interval 200": ("milliseconds", "0.2s"),
-}
-REFUSED = {"--keep-for", "--overlap"}
-OF_WORKERS = {"--batch-wait", "--max-outage", "--handler-timeout", "--shutdown-timeout"}
+COMMANDS = [
+    "admin brokers demote 1 --cancel --dry-run --suspend",
+    "admin tokens create nobody --dry-run --expires",
+    "admin tokens alter 0123456789abcdef --dry-run --expires",
+    "admin groups reset-offsets g t --dry-run --by-duration",
+    "admin topics list --timeout",
+    "admin backup create backups --dry-run --keep-for",
+    "admin users rotate-password nobody --dry-run --overlap",
+    "top --once --interval",
+    "exporter --interval",
+    "kubernetes job --tls-dir missing --wait",
+    "worker app:handle -t t -g g --batch-size 2 --batch-wait",
+    "worker app:handle -t t -g g --max-outage",
+    "worker app:handle -t t -g g --handler-timeout",
+    "worker app:handle -t t -g g --shutdown-timeout",
+    "worker app:handle -t t -g g --backoff",
+]
 
 
-@pytest.mark.parametrize(("command", "meaning"), CASES.items())
-def test_only_the_warning_depends_on_the_unit(flyq, command: str, meaning: tuple[str, str]) -> None:
-    unit, understood = meaning
-    *words, option, number = command.split()
-    plain = flyq(*words, option, number)
-    explicit = flyq(*words, option, number + ("s" if unit == "seconds" else "ms"))
-    assert plain.err.count(f"flyq: warning: {option} {number} has no unit, so it means {unit};") == 1
-    assert f"It was read as {understood}\n" in plain.err
-    assert "no unit" not in explicit.err and plain.code == explicit.code
+@pytest.mark.parametrize("command", COMMANDS)
+def test_a_plain_number_is_refused(flyq, command: str) -> None:
+    words = command.split()
+    done = flyq(*words, "120", *["topics"] * (words[0] == "kubernetes"))
+    assert done.code == USAGE
+    assert f"{words[-1]}: 120 needs a unit, as in 120ms" in done.err and "120s" in done.err
 
 
 def duration_options(command: click.Command) -> Iterator[str]:
@@ -44,5 +48,4 @@ def duration_options(command: click.Command) -> Iterator[str]:
 
 
 def test_no_option_is_forgotten() -> None:
-    warning = {command.split()[-2] for command in CASES}
-    assert set(duration_options(root)) == warning | REFUSED | OF_WORKERS
+    assert {*duration_options(root), "--backoff"} == {command.split()[-1] for command in COMMANDS}

@@ -8,24 +8,41 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.model.errors import ConfigError
-from flyq.model.units import format_size, parse_duration_ms, parse_size
+from flyq.client.periodic.schedule import Schedule
+from flyq.client.retry import Retry
+from flyq.model.errors import ConfigError, UsageError
+from flyq.model.units import format_size, parse_duration_ms, parse_milliseconds, parse_size
 
 
 @pytest.mark.parametrize(
     ("text", "ms"),
     [
         ("7d", 604_800_000), ("1w", 604_800_000), ("1.5h", 5_400_000), ("2m", 120_000), ("2min", 120_000),
-        ("30s", 30_000), ("250ms", 250), ("250", 250), (250, 250), (" 5 s ", 5000), ("0", 0), ("-1", -1),
+        ("30s", 30_000), ("250ms", 250), (" 5 s ", 5000), ("0", 0), ("-1s", -1000),
         ("1D", 86_400_000),
     ],
 )  # fmt: skip
-def test_durations(text: str | int, ms: int) -> None:
+def test_durations(text: str, ms: int) -> None:
     assert parse_duration_ms(text) == ms
 
 
-def test_a_bare_number_takes_the_default_unit() -> None:
-    assert parse_duration_ms("3", default_unit="s") == 3000
+@pytest.mark.parametrize(("text", "ms"), [("250", 250), (250, 250), ("-1", -1), ("604_800", 604_800), (" 2.0 ", 2)])
+def test_a_plain_number_needs_a_name_with_the_unit(text: str | int, ms: int) -> None:
+    assert parse_milliseconds(text) == ms
+    with pytest.raises(ConfigError, match=r"needs a unit, as in \S+ms or \S+s$"):
+        parse_duration_ms(str(text))
+
+
+@pytest.mark.parametrize("arguments", [{"backoff": "1..5s"}, {"backoff": "1s..60"}, {"max_outage": "600"}])
+def test_a_string_in_a_retry_needs_a_unit(arguments: dict[str, str]) -> None:
+    with pytest.raises(UsageError, match=f"{next(iter(arguments))}.* needs a unit"):
+        Retry(**arguments)
+
+
+def test_the_interval_of_a_schedule_needs_a_unit_unless_it_is_a_number() -> None:
+    assert Schedule("tick", "jobs", every=30).rule == "every 30s"
+    with pytest.raises(UsageError, match="every: 30 needs a unit"):
+        Schedule("tick", "jobs", every="30")
 
 
 @pytest.mark.parametrize(
