@@ -9,7 +9,6 @@ from math import inf
 
 from flyq.client import tracing
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.events import log
 from flyq.client.handlers.call import name_of
 from flyq.client.handlers.failure import Failed, Failure, shorten
 from flyq.client.producer.producer import Producer
@@ -34,8 +33,7 @@ Write = Callable[..., Awaitable[RecordMetadata]]
 class DeadLetters:
     """Writes failed records to `topic`. If `topic` is None, `send` raises the handler's error instead."""
 
-    def __init__(self, cluster: Cluster, topic: str | None, group_id: bytes, *, refuse_compacted: bool = False) -> None:
-        self._refuse_compacted = refuse_compacted
+    def __init__(self, cluster: Cluster, topic: str | None, group_id: bytes) -> None:
         self._policy_checked_at = -inf
         self._group_id = group_id
         self._cluster = cluster
@@ -60,7 +58,7 @@ class DeadLetters:
         await self._check_cleanup_policy(self._topic)
 
     async def _check_cleanup_policy(self, topic: str) -> None:
-        """Warn of a compacted topic or, with `refuse_compacted`, raise `InvalidConfig`."""
+        """Raise `InvalidConfig` for a compacted topic, which would lose letters."""
         if boot_time() < self._policy_checked_at + _POLICY_CHECK_SECONDS:
             return
         request = DescribeTopicsRequest([topic])
@@ -70,9 +68,7 @@ class DeadLetters:
             return  # the next dead letter repeats the check
         policies = (each.configs.get("cleanup.policy") for each in response.topics)
         if any(policy is not None and "compact" in policy.value for policy in policies):
-            if self._refuse_compacted:
-                raise InvalidConfig(compaction_warning(topic))
-            log.warning("%s", compaction_warning(topic))
+            raise InvalidConfig(compaction_warning(topic))
         self._policy_checked_at = boot_time()
 
     async def send(self, record: ConsumerRecord, attempts: int, failure: Failure) -> None:
@@ -80,8 +76,6 @@ class DeadLetters:
 
         Raises the error of a failed write, or `Failed` if no topic is configured. The record then stays unprocessed.
         """
-        if self._topic is not None:
-            await self._check_cleanup_policy(self._topic)
         report = await self.write(record, attempts, failure, None)
         report()
 
@@ -91,6 +85,7 @@ class DeadLetters:
         """Like `send`, but through `write` if it is given. Return a function that emits the `dead_letter` event."""
         if self._topic is None:
             raise Failed(failure)
+        await self._check_cleanup_policy(self._topic)
         trace = shorten(failure.traceback, _MAX_TRACEBACK_BYTES)
         facts = (record.topic, record.partition, record.offset, record.timestamp, attempts, failure.summary)
         values = [*(str(fact).encode("utf-8", "replace") for fact in facts), self._group_id, trace]

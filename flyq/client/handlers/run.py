@@ -58,8 +58,6 @@ _handler_task: TaskVariable = ContextVar("flyq_handler_task", default=lambda: No
 class HandlerRun(ABC):
     """One call of `run`. A subclass gets the records, schedules them and records their outcomes."""
 
-    _REFUSES_COMPACTED_DEAD_LETTERS = False
-
     def __init__(
         self,
         cluster: Cluster,
@@ -84,9 +82,7 @@ class HandlerRun(ABC):
         self._cluster = cluster
         self._settings = settings
         self._rate_limit = None if settings.rate is None else RateLimit(settings.rate)
-        self._dead_letters = DeadLetters(
-            cluster, settings.dead_letter_topic, group_id, refuse_compacted=self._REFUSES_COMPACTED_DEAD_LETTERS
-        )
+        self._dead_letters = DeadLetters(cluster, settings.dead_letter_topic, group_id)
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
         self._context = copy_context()

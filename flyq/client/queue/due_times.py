@@ -13,6 +13,7 @@ from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.records import AnyRecord
 from flyq.host.clock import SystemClock
 from flyq.model.errors import UsageError
+from flyq.model.timestamps import SECONDS_START, seconds_problem
 from flyq.model.units import short_seconds
 from flyq.records.scalars import plain_datetime
 
@@ -33,11 +34,13 @@ def not_before(when: datetime | timedelta | float) -> dict[str, bytes]:
         when: The due time (local time if naive), or a delay from now as a `timedelta` or in seconds.
 
     Raises:
-        UsageError: The time is out of range.
+        UsageError: The time is out of range, or a number is evidently a Unix time.
     """
     try:
         if not isinstance(when, datetime):
             delay = when if isinstance(when, timedelta) else timedelta(seconds=float(when))
+            if delay.total_seconds() > SECONDS_START and not isinstance(when, timedelta):
+                raise UsageError(f"{when!r} looks like a Unix time, but a number is a delay; pass a datetime")
             when = datetime.fromtimestamp((wall_ms() + 1) / 1000, UTC) + delay
         return {NOT_BEFORE: b"%d" % max(0, ceil(plain_datetime(when).timestamp() * 1000))}
     except (ValueError, OverflowError, OSError):
@@ -69,18 +72,32 @@ def too_long(job: str, delay_ms: float, longest_ms: float) -> str:
     return f"{job} cannot wait {wanted}, because the topic's retention.ms allows only {longest}; raise retention.ms"
 
 
-def wait_of(record: AnyRecord, retentions: Mapping[str, Retention], now_ms: int) -> tuple[int, str]:
-    """Return the milliseconds for which a job goes back to the broker, and a warning if it will run early."""
-    text: bytes | None = b"0"
+class Wait(NamedTuple):
+    """For how long a job goes back to the broker, and why it cannot run at its due time, if it cannot."""
+
+    delay_ms: int = 0
+    problem: str = ""
+
+
+def wait_of(record: AnyRecord, retentions: Mapping[str, Retention], now_ms: int) -> Wait:
+    """Decide how long a job waits. With a problem and no delay, it must fail instead of running early.
+
+    A job that is due after its retention first waits for as long as it can, because the retention may yet be raised.
+    """
+    text: bytes | None = None
     for name, value in record.headers:
         if name == NOT_BEFORE:
             text = value
-    if text is None or not text.isdigit() or len(text) > _MAX_DIGITS:
-        return 0, f"{name_of(record)} runs now, because its {NOT_BEFORE} header is not milliseconds since 1970"
+    if not text:
+        return Wait()
+    if not text.isdigit() or len(text) > _MAX_DIGITS or seconds_problem(int(text)) is not None:
+        return Wait(0, f"the {NOT_BEFORE} header of {name_of(record)} is not milliseconds since 1970; send it again")
     if (delay_ms := int(text) - now_ms) <= 0:
-        return 0, ""
-    retention, warning = retentions.get(record.topic, Retention()), ""
+        return Wait()
+    retention = retentions.get(record.topic, Retention())
+    problem = ""
     if delay_ms > retention.longest_wait_ms(record.timestamp, now_ms):
         remaining_ms = int(retention.remaining_ms(record.timestamp, now_ms))
-        delay_ms, warning = remaining_ms, too_long(name_of(record), delay_ms, remaining_ms)
-    return min(ceil(delay_ms / _STEP_MS) * _STEP_MS, MAX_DELAY_MS), warning
+        problem = too_long(name_of(record), delay_ms, remaining_ms)
+        delay_ms = remaining_ms
+    return Wait(min(ceil(delay_ms / _STEP_MS) * _STEP_MS, MAX_DELAY_MS), problem)

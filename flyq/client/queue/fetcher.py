@@ -284,19 +284,21 @@ class JobFetcher:
     def _postpone_early(self, jobs: list[LockedJob]) -> list[LockedJob]:
         """Give the jobs that are not due back to their leader, and return the others."""
         shared, now_ms = self._shared, wall_ms()
-        due, warnings, records = [], [], []
+        due = []
+        endangered: list[tuple[LockedJob, str]] = []
         for job in jobs:
-            delay_ms, warning = wait_of(job.record, shared.retentions.by_topic, now_ms)
-            if delay_ms:
-                shared.jobs.postpone(job, delay_ms)
-            else:
+            delay_ms, problem = wait_of(job.record, shared.retentions.by_topic, now_ms)
+            if not delay_ms:
+                job.refusal = problem
                 due.append(job)
-            if warning:
-                warnings.append(warning)
-                records.append(position_of(job.record))
-        if warnings:
-            others = f" ({len(warnings) - 1} more jobs also run early)" if len(warnings) > 1 else ""
-            shared.emit("delay_shortened", warnings[0] + others, records=records)
+                continue
+            shared.jobs.postpone(job, delay_ms)
+            if problem:
+                endangered.append((job, problem))
+        if endangered:
+            others = f" (so will {len(endangered) - 1} more jobs)" if endangered[1:] else ""
+            message = f"{endangered[0][1]}, or it will fail without running{others}"
+            shared.emit("delay_shortened", message, records=[position_of(job.record) for job, _ in endangered])
         return due
 
     def _back_off(self, broker: int, keys: list[PartitionKey], error: FlyqError) -> None:

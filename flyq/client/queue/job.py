@@ -7,11 +7,12 @@ from datetime import timedelta
 from typing import Generic
 
 from flyq.client.arguments import checked, to_seconds
+from flyq.client.handlers.call import position_of
 from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.records import AnyRecord, ConsumerRecord
 from flyq.client.serialization import RecordDeserializer
-from flyq.model.errors import UsageError
+from flyq.model.errors import InvalidRecord, UsageError
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE
 from flyq.records.type_variables import K, V
 
@@ -32,7 +33,14 @@ class Job(Generic[K, V]):
 
     @property
     def record(self) -> ConsumerRecord[K, V]:
-        """The record. Raises `UndecodableRecord` if a deserializer fails; the job can still be acknowledged."""
+        """The record. If this raises, the job can still be acknowledged.
+
+        Raises:
+            UndecodableRecord: A deserializer has failed.
+            InvalidRecord: The job must not run, because its due time is malformed or beyond the topic's retention.
+        """
+        if self._locked.refusal:
+            raise InvalidRecord(self._locked.refusal, position_of(self._locked.record))
         if self._deserializer is not None:
             self._record, self._deserializer = self._deserializer.deserialize(self._locked.record), None
         return self._record

@@ -28,7 +28,7 @@ from flyq.client.queue.postponements import Postponements
 from flyq.client.queue.session import WorkerSession
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import boot_time
-from flyq.model.errors import FlyqError, HandlerFailed
+from flyq.model.errors import FlyqError, HandlerFailed, InvalidRecord
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
 
 _MAX_BACKGROUND_LETTERS = 64
@@ -38,8 +38,6 @@ _MAX_KEPT_FAILURES = 1_000
 
 
 class JobRunner(HandlerRun):
-    _REFUSES_COMPACTED_DEAD_LETTERS = True
-
     def __init__(
         self,
         cluster: Cluster,
@@ -134,6 +132,8 @@ class JobRunner(HandlerRun):
         try:
             if self._kept and (kept := self._kept.pop((job.key, job.record.offset), None)):
                 await self._on_failure(job, *kept)
+            elif job.refusal:
+                await self._on_failure(job, job.count, describe(InvalidRecord(job.refusal)))
             elif self._jobs.is_exhausted(job):
                 message = f"{job.count - 1} deliveries did not finish the job; it may kill or block its process"
                 await self._on_failure(job, job.count - 1, describe(HandlerFailed(message)))

@@ -33,11 +33,16 @@ def test_a_handler_gets_a_job_when_it_is_due(start, broker, path):
         producer.send(run.topic, run.value("soon"), headers=(soon := flyq.not_before(0.4)))
         producer.send(run.topic, run.value("expiring"), headers=flyq.not_before(DAY), timestamp=nearly_expired)
         producer.send(run.topic, run.value("retry_tomorrow"), timestamp=nearly_expired)
-    run.until(lambda: {"soon", "expiring"} <= {*run.outputs()})
-    run.until(lambda: all(f"delay_shortened: {run.topic}-0 offset {offset} cannot" in run.log() for offset in (3, 4)))
+    run.until(lambda: "soon" in run.outputs() and run.letters())
+    run.until(lambda: f"delay_shortened: {run.topic}-0 offset 4 cannot" in run.log())
     outputs = [record for record in broker.read_records(run.output_topic) if b"soon" in record.value]
     assert min(output.timestamp for output in outputs) >= due_ms(soon)
-    assert ([attempt for attempt, _ in run.calls("soon")], run.calls("tomorrow"), run.letters()) == ([1], [], [])
+    assert ([attempt for attempt, _ in run.calls("soon")], run.calls("tomorrow"), run.calls("expiring")) == (
+        [1],
+        [],
+        [],
+    )
+    assert len(run.letters()) == 1 and f"{run.topic}-0 offset 3 cannot wait" in run.log()
 
 
 async def test_an_async_loop(broker):
@@ -71,6 +76,17 @@ def test_a_blocking_loop_and_the_outbox(broker, tmp_path):
         assert (job.record.value, job.attempt) == (b"soon", 1) and time.time() * 1000 >= due_ms(job.record.headers)
         worker.close()  # the event comes from another thread, and may follow the job
         assert client.events.counts["delay_shortened"] == 1
+
+
+def test_a_loop_gets_an_error_instead_of_an_early_job(broker):
+    broker.create_topic("early")
+    with flyq.sync.connect(broker.bootstrap_servers) as client, client.producer() as producer:
+        producer.send_and_wait("early", b"v", headers=flyq.not_before(DAY), timestamp=int(time.time() - 7 * DAY) * 1000)
+        with client.worker("early", group_id="early") as worker, flyq.sync.timeout(HANG_SECONDS):
+            job = next(iter(worker))
+            with pytest.raises(flyq.errors.InvalidRecord, match=r"offset 0 cannot wait.*retention\.ms"):
+                _ = job.record
+            job.reject()
 
 
 def test_a_client_refuses_a_delay_beyond_retention(broker):

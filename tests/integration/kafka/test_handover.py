@@ -112,7 +112,7 @@ async def test_flyqs_consumer_starts_and_continues_at_the_last_commit(
 async def test_without_a_commit_nothing_written_during_the_wait_is_skipped(client: flyq.Client, raw: RawClient) -> None:
     member = await classic_member(raw)
     await send(client, 2)
-    async with asyncio.timeout(TIMEOUT), client.consumer("t", group_id="g") as consumer:
+    async with asyncio.timeout(TIMEOUT), client.consumer("t", group_id="g", auto_offset_reset="latest") as consumer:
         await send(client, 2)
         await raw.call(g.LeaveGroupRequest("g", members=[g.LeavingMember(member)]))
         assert (await anext(aiter(consumer))).offset == 2

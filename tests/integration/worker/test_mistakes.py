@@ -107,9 +107,7 @@ async def test_a_returned_coroutine_is_run(client: Client, flyq_broker: FlyqBrok
     assert [letter.value for letter in await flyq_broker.aio.read_records("dead")] == [b"bad"]
 
 
-async def test_a_compacted_dead_letter_topic(
-    client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_compacted_dead_letter_topic(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     async def compact_and_fail(record: ConsumerRecord) -> None:
         await client.admin.alter_configs("dead", {"cleanup.policy": "compact"})
         raise ValueError
@@ -121,9 +119,9 @@ async def test_a_compacted_dead_letter_topic(
             with pytest.raises(error, match="is compacted"):
                 await worker.run(compact_and_fail, dead_letter_topic="dead", retry=Retry(1))
     assert (await client.admin.group_lag("g"))[JOBS].records == 1
-    caplog.clear()
-    consumer = client.consumer("jobs", group_id="c", auto_offset_reset="earliest")
-    async with asyncio.TaskGroup() as tasks, consumer:
-        tasks.create_task(consumer.run(compact_and_fail, dead_letter_topic="dead", retry=Retry(1)))
-        await until(lambda: client.events.counts["dead_letter"])
-    assert "'dead' is compacted" in caplog.text
+    await client.admin.alter_configs("dead", {"cleanup.policy": "delete"})
+    async with client.consumer("jobs", group_id="c") as consumer, asyncio.timeout(HANG_SECONDS):
+        for error in (e.HandlerFailed, e.InvalidConfig):
+            with pytest.raises(error, match="is compacted"):
+                await consumer.run(compact_and_fail, dead_letter_topic="dead", retry=Retry(1))
+    assert not any(each.offset for each in (await client.admin.group_offsets("c")).values())

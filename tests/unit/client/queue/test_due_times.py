@@ -33,7 +33,7 @@ def test_a_due_time_is_rounded_up(monkeypatch, when, due):
     assert flyq.not_before(when) == {NOT_BEFORE: b"%d" % due}
 
 
-@pytest.mark.parametrize("when", [nan, inf, NOW, timedelta.max, "10m", None])
+@pytest.mark.parametrize("when", [nan, inf, NOW, NOW / 1000, timedelta.max, "10m", None])
 def test_invalid_times(when):
     with pytest.raises(flyq.errors.UsageError):
         flyq.not_before(when)
@@ -58,10 +58,15 @@ def test_the_wait(delay, age, expiry, wait, warns):
     assert (found, "retention.ms" in warning) == (wait, warns)
 
 
-@pytest.mark.parametrize("value", [None, b"", b"-1", b"1.5", b"\xff", pytest.param(b"9" * 5_000, id="long")])
+@pytest.mark.parametrize("value", [b"-1", b"1714564800", b"1.5", b"\xff", pytest.param(b"9" * 5_000, id="long")])
 def test_a_malformed_header_is_reported(value):
     wait, warning = wait_of(record(value), {}, NOW)
     assert wait == 0 and NOT_BEFORE in warning
+
+
+@pytest.mark.parametrize("value", [None, b""])
+def test_an_empty_header_is_no_due_time(value):
+    assert wait_of(record(value), {}, NOW) == (0, "")
 
 
 def test_postponed_jobs_enlarge_the_next_fetch():
