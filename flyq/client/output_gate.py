@@ -82,9 +82,9 @@ class OutputGate:
         return delivery_failed(failures, self._consequence)
 
     @property
-    def is_refused(self) -> bool:
-        """Whether the latest `check` has found a failure that is still unread."""
-        return bool(self.refused) and any(failure.unread for failure in self.refused)
+    def first_refused(self) -> Failure | None:
+        """The first failure of the latest `check` that is still unread."""
+        return next((failure for failure in self.refused if failure.unread), None) if self.refused else None
 
     def raise_if_refused(self) -> None:
         if self.refused and (failures := [failure for failure in self.refused if failure.unread]):

@@ -34,7 +34,7 @@ async def narrow_links(context, step):
     before, begin = await _roles(context, tps), time.monotonic()
     async with contextlib.AsyncExitStack() as stack, asyncio.timeout(RECOVERY_SECONDS):
         client = await stack.enter_async_context(flyq.connect(context.cluster.bootstrap, client_id="bulk"))
-        producer = await stack.enter_async_context(client.producer())
+        producer = await stack.enter_async_context(client.producer(raise_errors=False))
         links = [shaping.limited(context.network.names[node.node_id], "eth0", rate, 20, 64) for node in nodes]
         have_delayed = [await stack.enter_async_context(link) for link in links]
         try:

@@ -32,7 +32,7 @@ from flyq.host.clock import boot_time
 from flyq.host.concurrency.tasks import start_loop
 from flyq.host.concurrency.threads import in_loop_thread
 from flyq.host.console.signals import SignalHandler
-from flyq.model.errors import ClientClosed, FlyqError, HandlerFailed, UsageError
+from flyq.model.errors import ClientClosed, DeliveryFailed, FlyqError, HandlerFailed, UsageError
 
 T = TypeVar("T")
 
@@ -98,8 +98,10 @@ class HandlerRun(ABC):
         self._default_executor = DefaultExecutor() if self._is_supervised else None
         self._unblocked_at = boot_time()
         self._gate = gate
-        self._possible_readers: list[ConsumerRecord] | None = None
-        """The records that have been running since the gate refused. Their handlers may still read the failure."""
+        self._unread_failure: object = None
+        """The first failed send for which the gate refuses."""
+        self._possible_readers: list[ConsumerRecord] = []
+        """The records that have been running since that was noticed. Their handlers may still read the failure."""
 
     @abstractmethod
     def _begin_run(self) -> None: ...
@@ -271,18 +273,19 @@ class HandlerRun(ABC):
 
     def _stop_if_output_failed(self) -> None:
         """End the run once a failed send is still unread after the handlers that could have read it."""
-        if not self._gate.is_refused:
-            self._possible_readers = None
-            return
-        running = list(self._running_records())
-        if self._possible_readers is not None:
-            earlier = set(map(id, self._possible_readers))
-            running = [record for record in running if id(record) in earlier]
-        is_decided = self._possible_readers is not None and not running
-        self._possible_readers = running
-        if is_decided and not self._stopping.is_set():
-            log.warning("the run is stopping, because a send has failed and the application has not read its error")
-            self._stopping.set()
+        failure, previous = self._gate.first_refused, self._unread_failure
+        self._unread_failure = failure
+        if failure is None or self._stopping.is_set():
+            self._possible_readers = []
+        elif failure is not previous:
+            self._possible_readers = list(self._running_records())
+        elif set(map(id, self._possible_readers)).isdisjoint(map(id, self._running_records())):
+            try:
+                self._gate.raise_if_refused()
+            except DeliveryFailed as error:
+                log.warning("the run is stopping: %s", error.message)  # a run in a task may never be awaited
+                self.set_error(error)
+                self._stopping.set()
 
     def _on_hung(self, call: Call, failure: Failure) -> None:
         assert call.task is not None

@@ -86,7 +86,7 @@ class TransactionWorkload:
 
     async def _feed(self) -> None:
         """Write the input. Whatever is stored must be processed, so the outcome of a send does not matter."""
-        async with self._client.producer() as producer:
+        async with self._client.producer(raise_errors=False) as producer:
             for tp in itertools.cycle(_INPUTS):
                 with contextlib.suppress(FlyqError):
                     for _ in range(_INPUT_BURST):

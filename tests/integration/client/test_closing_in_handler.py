@@ -48,7 +48,8 @@ async def test_aclose_delivers_the_accepted_records_and_then_raises_failures(fly
     async with flyq.connect(flyq_broker.bootstrap_servers) as client, reader_of(client, source, "in") as reader:
         stored, producer = [], client.producer(**LINGER)
         await client.producer().aclose()
-        await reader.run(handle, **RUN)
+        with pytest.raises(flyq.errors.DeliveryFailed, match="delivered again"):
+            await reader.run(handle, **RUN)
     assert stored == [COUNT]
 
 

@@ -282,7 +282,7 @@ async def test_an_abandoned_batch_is_reported_with_an_unknown_outcome(fake: Fake
 async def test_closing_while_there_is_no_producer_id(fake: FakeBroker) -> None:
     fake.script(apis.INIT_PRODUCER_ID, HANG)
     async with asyncio.timeout(10), flyq.connect(fake.address, close_timeout_ms=100) as client:
-        async with client.producer() as producer:
+        async with client.producer(raise_errors=False) as producer:
             delivery = await producer.send("t", b"v")
         with pytest.raises(e.ClientClosed):
             await delivery

@@ -303,7 +303,7 @@ async def test_failures_are_raised_once_with_their_number_and_first_cause(fake, 
         await call(producer, "send", "missing", b"v")
         with pytest.raises(DeliveryFailed, match="3 records failed; first cause: NotAuthorized: no writes") as raised:
             await (call(producer, "flush") if end == "flush" else finish(client, producer, end))
-        await call(producer, "flush")
+        await call(producer, "close")
     assert raised.value.details["records"] == 3 and isinstance(raised.value.__cause__, NotAuthorized)
     assert stored(fake) == 1
 

@@ -190,7 +190,7 @@ async def test_send_many_gives_one_result_or_error_each(broker: FakeBroker, clie
     records[7] = 5
     records[9] = (b"k", bytes(5000))
     records[11] = Message(b"v", headers=[("h", 1)])  # type: ignore[list-item]
-    async with client.producer() as producer:
+    async with client.producer(raise_errors=False) as producer:
         results = await producer.send_many("keys", records)
         assert await producer.send_many("keys", []) == []
     kinds = {i: type(r).__name__ for i, r in enumerate(results) if not isinstance(r, flyq.RecordMetadata)}
@@ -668,7 +668,7 @@ async def test_closing_ends_a_send_many_that_is_in_progress(
     """It appended to the closed producer, and waited for ever."""
     monkeypatch.setattr("flyq.client.producer.writer._BULK_CHUNK", 10)
     records: list[Any] = [b"v" if plain else Message(b"v", headers=[("n", b"1")])] * 25
-    producer = client.producer()
+    producer = client.producer(raise_errors=False)
     await producer.send_and_wait("t", b"first")
     async with asyncio.timeout(SECONDS):
         results, _ = await asyncio.gather(producer.send_many("t", records), producer.aclose())
@@ -695,7 +695,7 @@ async def test_closing_ends_in_the_stated_time(broker: FakeBroker) -> None:
     broker.always[apis.PRODUCE.name] = lambda *_: None
     loop = asyncio.get_running_loop()
     async with flyq.connect(broker.address, close_timeout_ms=LONG_MS, request_timeout_ms=LONG_MS) as client:
-        producer = client.producer(buffer_memory=2048, batch_size=1024, max_request_bytes=2048)
+        producer = client.producer(raise_errors=False, buffer_memory=2048, batch_size=1024, max_request_bytes=2048)
         delivery = await producer.send("t", bytes(900))
         blocked = asyncio.ensure_future(producer.send("t", bytes(1500)))
         await asyncio.sleep(0.01)

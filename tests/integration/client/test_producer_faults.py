@@ -161,7 +161,9 @@ async def test_delivery_reports_match_the_log(seed: int) -> None:
         for broker in brokers:
             misbehave(broker, random)
         async with asyncio.timeout(LONG_SECONDS), flyq.connect([first.address, second.address], **settings) as client:
-            producer = client.producer(delivery_timeout_ms=random.choice([200, 5000]), batch_size=1024)
+            producer = client.producer(
+                raise_errors=False, delivery_timeout_ms=random.choice([200, 5000]), batch_size=1024
+            )
             tasks = [sent.work(producer, name, random) for name in range(4)]
             await asyncio.gather(trouble(brokers, random), *tasks)
             for broker, action_for in zip(brokers, normal_actions, strict=True):

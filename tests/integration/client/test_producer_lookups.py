@@ -35,7 +35,7 @@ async def client(broker: FakeBroker) -> AsyncIterator[Client]:
 
 @pytest.mark.slow
 async def test_close_delivers_other_topics_during_a_lookup(broker: FakeBroker, client: Client) -> None:
-    producer = client.producer(linger_ms=60_000)
+    producer = client.producer(raise_errors=False, linger_ms=60_000)
     await producer.send_many("t", [b"v"])
     broker.always[apis.METADATA.name] = HANG
     waiting, known = producer.send_nowait("new", b"v"), producer.send_nowait("t", b"v")
@@ -99,7 +99,7 @@ async def test_an_idle_producer_buffers_about_as_much_as_a_busy_one(client: Clie
 
 @pytest.mark.parametrize("name", [None, b"t", "x" * 300, "\ud800"], ids=["none", "bytes", "long", "surrogate"])
 async def test_an_invalid_name_fails_only_its_own_records(client: Client, name: Any) -> None:
-    producer = client.producer()
+    producer = client.producer(raise_errors=False)
     bad, good = producer.send_nowait(name, b"v"), producer.send_nowait("t", b"v")
     await producer.flush(TIMEOUT * 1000)
     assert good.result().offset == 0

@@ -170,7 +170,7 @@ async def test_batches_are_split_for_a_lowered_limit(client: Client, admin: Admi
 async def test_records_are_rerouted_to_a_recreated_topic(
     client: Client, admin: Admin, count: int, compression: str
 ) -> None:
-    producer = client.producer(compression=compression)
+    producer = client.producer(raise_errors=False, compression=compression)
     await producer.send_many("t", KEYED)
     await admin.delete_topics(["t"])
     await admin.create_topics({"t": {"num_partitions": count}})

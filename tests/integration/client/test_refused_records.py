@@ -55,7 +55,7 @@ async def test_send_many(client, kind, compression):
     records = [invalid if number % 7 == 3 else VALID for number in range(100)]
     async with client.producer(compression=compression, batch_size=2000) as producer:
         results = await producer.send_many(topic, records)
-    assert [type(result) is error for result in results] == [record is invalid for record in records]
+        assert [type(result) is error for result in results] == [record is invalid for record in records]
     assert [result.offset for result in results if type(result) is not error] == list(range(86))
     assert type(results.first_error) is error and await stored(client, topic) == [VALID.value] * 86
 

@@ -45,7 +45,7 @@ async def collect(consumer, way, records) -> None:
 
 
 async def test_every_send_serializes_once_and_keeps_none(client) -> None:
-    async with client.producer(**WRITE) as producer:
+    async with client.producer(raise_errors=False, **WRITE) as producer:
         assert {name for name in vars(flyq.Producer) if name[0] != "_"} <= {*vars(type(producer))}
         producer.send_nowait("t", 1)
         await producer.send("t", None, key="k")

@@ -406,7 +406,8 @@ async def test_default_arguments_lose_nothing_to_a_restart_a_rebalance_and_refus
 
     async def has_members(count):
         with contextlib.suppress(flyq.errors.UnknownGroup):
-            return len((await admin.describe_groups(["g"]))["g"].members) == count
+            [group] = (await admin.describe_groups(["g"])).values()
+            return len(group.members) == count
         return False
 
     async def has_committed(count):

@@ -80,7 +80,8 @@ async def test_kafka_responses_name_the_invalid_records(raw: RawClient) -> None:
 async def test_native_and_http_errors_name_the_records_without_a_key(broker: Broker) -> None:
     async with flyq.connect(broker.address) as client, client.producer() as producer:
         results = await producer.send_many("compact", [bytes(20)] * 10_000)
-    assert isinstance(results[0], KeyRequired) and results[0].details["records"] == list(range(10_000))
+        assert isinstance(results.first_error, KeyRequired)
+    assert results[0].details["records"] == list(range(10_000))
     records = [{"key": key, "value": "v", "partition": 0} for key in ("a", None, "c", None)]
     async with aiohttp.request("POST", f"http://{broker.address}/v1/topics/compact/records", json=records) as response:
         rows = (await response.json())["records"]

@@ -425,7 +425,7 @@ print(time.monotonic(), flush=True)
         silent_address(silent),
     )
     out, err = running.communicate(timeout=2 * HANG_SECONDS)
-    assert running.returncode == 0
+    assert running.returncode == 120
     assert only_delivery_failures(err), err
     assert time.monotonic() - float(out) < HANG_SECONDS
 

@@ -16,7 +16,7 @@ async def test_expired_records_are_reported_until_they_stop(flyq_broker) -> None
         async with client.producer() as producer:
             await producer.send_and_wait("fresh", b"v")
             for topic in ("t", "t", "forever"):
-                await producer.send_and_wait(topic, b"v", timestamp=1_700_000_000)
+                await producer.send_and_wait(topic, b"v", timestamp=5_000)
         facts = Facts(brokers=await client.admin.ask_brokers(_describe_broker))
     [finding] = expired_on_arrival(facts)
     assert (finding.is_problem, finding.what) == (True, "topic t") and finding.seen.startswith("2 record")
