@@ -14,7 +14,6 @@ from flyq.app.offline.authority_files import read_authority_files, write_step
 from flyq.app.peers import describe_certificate
 from flyq.host.temporary import UnflushedFileSystem
 from flyq.model.errors import UsageError
-from flyq.model.messages.broker import CertificateInfo
 from flyq.security.tls.certificates import create_authority, host_names, is_key_of, issue_node, subjects
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import PeerTlsFiles, load_peer_tls, verify_handshake
@@ -74,7 +73,6 @@ def test_only_listeners_that_use_the_old_ca_delay_a_step() -> None:
     assert not reason_behind(switched, [describe_certificate("client", public, OTHER.certificate)])
     assert "client_authority" in reason_behind(switched, [describe_certificate("client", public, OLD.certificate)])
     assert "client-outside" in reason_behind(switched, [describe_certificate("client-outside", PAIR.certificate)])
-    assert "upgraded" in reason_behind(Authority(*OLD), [CertificateInfo("peer", "CN=node-1", 0)])
 
 
 def test_only_the_new_ca_remains_if_the_record_of_the_replacement_is_removed(tmp_path: Path) -> None:

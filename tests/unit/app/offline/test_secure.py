@@ -17,7 +17,6 @@ from flyq.app.offline.secure import SecureRequest, SecureResult, secure
 from flyq.app.offline.superuser import has_password
 from flyq.app.tls import check_tls_files
 from flyq.broker.cluster.voter_check import stored_image
-from flyq.metadata.commands.commands import SetFeatureLevel
 from flyq.metadata.commands.security_commands import AclEntry, AlterAcls, CreateUser, Scram
 from flyq.metadata.controller.security import super_users
 from flyq.model.errors import ConfigError, DataFolderLocked, UsageError
@@ -38,7 +37,6 @@ def run(root: Path, source: str = "1/flyq.toml", out: str = "new", *, dry_run: b
 
 def with_user(name: str, *acls: AclEntry):
     def prepare(metadata: MetadataCluster) -> None:
-        metadata.do(SetFeatureLevel(5))
         metadata.do(CreateUser(name, 1, Scram(*astuple(new_credentials("old")[0]))))
         metadata.do(AlterAcls(add=list(acls)))
 
