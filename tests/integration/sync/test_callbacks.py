@@ -164,7 +164,7 @@ class Shipper(logging.Handler):
     def __init__(self):
         super().__init__()
         self.client = flyq.sync.connect(argv[1] if argv[1:] else address)
-        self.producer = self.client.producer()
+        self.producer = self.client.producer(raise_errors=False)
     def emit(self, record):
         global calls
         calls += 1

@@ -288,10 +288,10 @@ def test_a_used_client_reconnects_in_a_child(client: sync.Client, topic: str, me
 
 WAITS = {
     "send_and_wait": "client.producer().send_and_wait('t', b'v')",
-    "result": "client.producer().send('t', b'v').result()",
-    "flush": "p = client.producer(); p.send('t', b'v'); p.flush()",
+    "result": "client.producer(raise_errors=False).send('t', b'v').result()",
+    "flush": "p = client.producer(raise_errors=False); p.send('t', b'v'); p.flush()",
     "send_many": "client.producer().send_many('t', [b'v'])",
-    "room": "p = client.producer(buffer_memory=2048); p.send('t', bytes(1500)); p.send('t', bytes(1500))",
+    "room": "p = client.producer(buffer_memory=2048, raise_errors=False); [p.send('t', bytes(1500)) for _ in 'ab']",
     "for": "next(iter(client.consumer('t')))",
     "getone": "client.consumer('t').getone()",
     "getmany": "client.consumer('t').getmany(timeout_ms=600_000)",
