@@ -46,6 +46,7 @@ find_programs() {
 clean_environment() {
     local name
     for name in $(compgen -e FLYQ_); do
+        unset "$name"
     done
 }
 

@@ -355,14 +355,10 @@ async def test_keys_keep_their_partitions(m, monkeypatch):
     assert await partitioners() == ["kafka-murmur2", "kafka-crc32", "round-robin", "key-hash"]
 
 
-@pytest.mark.parametrize("is_upgraded", [False, True])
-async def test_keys_from_sarama_keep_their_partitions(m, monkeypatch, is_upgraded):
-    if is_upgraded:
-        monkeypatch.setattr("flyq.kafka_import.destination.Destination.may_have_old_programs", True)
+async def test_keys_from_sarama_keep_their_partitions(m):
     await m.old.admin.create_topics({"go": {"num_partitions": 6}})
     await produce_keys(m.old, "go", "kafka-fnv1a")
-    warnings = (await m.run(finish=True)).report.warnings
-    assert [it.startswith("go gets partitioner=kafka-fnv1a, which needs") for it in warnings] == [True] * is_upgraded
+    assert not (await m.run(finish=True)).report.warnings
     await produce_keys(m.new, "go", "")
     for number in range(6):
         old, new = [[record.key for record in (await contents(side, "go", number))[2]] for side in (m.old, m.new)]
