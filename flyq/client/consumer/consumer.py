@@ -755,6 +755,7 @@ class Consumer(Generic[K, V]):
                 Also raised if handlers that exceeded `max_poll_interval_ms` still run and prevent progress.
             DeliveryFailed: With `confirm="commit"`: a send failed. The consumer is back at its last commit.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
+            InvalidConfig: The dead-letter topic is compacted.
             UsageError: An argument is invalid, or `run` is already active.
             FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
             TransactionAborted: With `exactly_once`: an offset was rejected, or the output of the record that

@@ -37,11 +37,8 @@ def test_a_handler_gets_a_job_when_it_is_due(start, broker, path):
     run.until(lambda: f"delay_shortened: {run.topic}-0 offset 4 cannot" in run.log())
     outputs = [record for record in broker.read_records(run.output_topic) if b"soon" in record.value]
     assert min(output.timestamp for output in outputs) >= due_ms(soon)
-    assert ([attempt for attempt, _ in run.calls("soon")], run.calls("tomorrow"), run.calls("expiring")) == (
-        [1],
-        [],
-        [],
-    )
+    assert [attempt for attempt, _ in run.calls("soon")] == [1]
+    assert run.calls("tomorrow") == run.calls("expiring") == []
     assert len(run.letters()) == 1 and f"{run.topic}-0 offset 3 cannot wait" in run.log()
 
 

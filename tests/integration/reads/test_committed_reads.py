@@ -269,7 +269,7 @@ async def test_a_group_commits_past_the_final_marker(writer: TransactionWriter, 
 @BOTH_TIERS
 async def test_a_new_group_starts_at_its_own_end(writer: TransactionWriter, client: Client, level: Any) -> None:
     await leave_open(writer)
-    async with client.consumer("t", group_id="g", isolation_level=level) as consumer:
+    async with client.consumer("t", group_id="g", isolation_level=level, auto_offset_reset="latest") as consumer:
         await writer.finish("one", commit=True)
         await writer.write(None, b"new")
         assert (await consumer.getone()).value == (b"open" if level == "read_committed" else b"new")
