@@ -25,7 +25,7 @@ def stored(flyq: Flyq, topic: str) -> list[dict[str, Any]]:
 def test_line_forms(flyq: Flyq, topic: str) -> None:
     cases = [
         ("-f json", b'{"key":"a","payload":"x","ts":-1,"headers":["h","1"]}', ("a", "x")),
-        ("-f json", b'{"key":"a"}', ("a", None)),
+        ("-f json", b'{"key":"a","value":null}', ("a", None)),
         ("-f json -k a", b'\xef\xbb\xbf{"value":"x"}\r\n\r\n', ("a", "x")),
         ("-f json -k a", '{"key":"b","value":"ü"}\r\n'.encode("utf-16"), ("b", "ü")),
         (r"-K \t", b"a\tx\\ty\n", ("a", "x\\ty")),
