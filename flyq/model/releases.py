@@ -5,8 +5,8 @@ import re
 OLDEST_RELEASE = "0.11.0"
 
 UPGRADE_PROCEDURE = (
-    f"upgrade every broker to FlyQ {OLDEST_RELEASE} first, or stop them all and start them all with the new release; "
-    "see docs/operations/upgrades.md"
+    f"upgrade every broker to FlyQ {OLDEST_RELEASE} first, or start them all with the new release, a lost one with "
+    "an empty directory; see docs/operations/upgrades.md"
 )
 
 _EARLIER_RELEASES = re.compile(r"0\.([1-9]|10)\.0")

@@ -7,6 +7,7 @@ from tests.support.commands import CHECKOUT
 pytestmark = pytest.mark.interpreted
 
 BEFORE_SERVING = {
+    "app/offline/recovery.py",
     "app/offline/superuser.py",
     "broker/cluster/clustered.py",
     "broker/cluster/metadata_watch.py",

@@ -65,7 +65,7 @@ _ESSENTIAL_COMMANDS = (
     RegisterBroker,
     Resign,
     SetDiskState,
-    SetFeatureLevel,  # Deleting a topic may have to raise the feature level first.
+    SetFeatureLevel,  # A broker cannot serve, and so free space, before it has raised the level.
     SkipRemoteOffsets,
     UncleanRecover,
     UnfenceBroker,

@@ -14,7 +14,6 @@ from flyq.model.errors import (
     FlyqError,
     OutcomeUnknown,
     RequestTimedOut,
-    UnknownApi,
 )
 from flyq.model.messages import core as m
 from flyq.protocol.apis import METADATA, Api, Q, R
@@ -69,8 +68,6 @@ class RequestExecutor:
                     f"broker {broker} stopped responding during {api.name}; the change may have taken effect"
                 )
             return request_task.result()[0]
-        except UnknownApi:
-            raise UnknownApi(f"broker {broker} does not support {api.name}; upgrade it") from None
         finally:
             request_task.cancel()
             hang_detector.cancel()

@@ -112,13 +112,13 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
 
     `is_sole_copy` is set if it may hold the only copy of a deleted topic or a truncated partition; users see it
     as "held". `files` names its data files that no newer backup uses, so that a run need not read its manifest. It is
-    None if they are not known. `guest` is as in `Manifest`. `pinned` marks the owner's last backup while a guest has
-    the latest one.
+    None if they are not known. `guest` is as in `Manifest`. `pinned` is only read from the manifests of
+    FlyQ 0.4, where it marks the owner's last backup before a takeover.
 
     `before_restart` is set if the next backup may be from a copy of this one's disks. Only a takeover removes a backup
     whose `protected_until_ms` is not 0.
 
-    FlyQ 0.8 ignores `summary`, and its runs drop it.
+    Manifests before FlyQ 0.9 have no `summary`.
     """
 
     backup_id: BackupId
@@ -153,7 +153,7 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     confirmed. `lineages` are those of the running brokers. FlyQ 0.4 stored neither.
 
     `series` gives each topic a random id, which stays the same while each backup extends the previous one's copy of
-    every partition. `sequence` numbers the backups from 1. FlyQ 0.7 ignores both, and its runs drop them.
+    every partition. `sequence` numbers the backups from 1. Manifests before FlyQ 0.8 have neither.
     """
 
     backup_id: BackupId

@@ -12,7 +12,7 @@
 
 Version 7 always has `roster` and `settings`, and ends with `transactions` (see `transaction_snapshot`).
 Version 8 adds `last_backup_ms` after that, and version 9 the `history` of transactions and any `managed` keys.
-Version 10 has the same fields, but its share groups can have pages.
+Version 10 has the same fields, but its share groups can have pages, which older releases would drop.
 In version 11, `security` can list deleted users. In version 13, a broker can have `demoted` and `slow`, and
 `managed` is followed by `remote` (see `remote_snapshot`) once a remote store is recorded.
 
@@ -24,8 +24,10 @@ In `settings`, the id -1 holds the defaults for all brokers.
 See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits trailing pairs of
 empty fields. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
 
-Only version 13 is written, at any feature level. Version 4 ends after `security`, 3 after `groups`, and 2 before them.
-Version 1 ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
+Versions from 5 are written at the feature levels with those numbers, but 11 at level 12. Below level 5, the version is
+4 if the snapshot has `security`, 3 if it ends after `groups`, and 2 if it has neither. A broker that waits for the
+level can lead Raft, and a newer version would stop the brokers that it waits for (M9).
+Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
 """
 
 from __future__ import annotations
@@ -61,7 +63,13 @@ from flyq.metadata.snapshot.transaction_snapshot import (
 )
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, MalformedCbor
-from flyq.model.feature_levels import TRANSACTIONS_LEVEL
+from flyq.model.feature_levels import (
+    BACKUP_LEVEL,
+    DISK_STATE_LEVEL,
+    REASSIGNMENT_LEVEL,
+    TRANSACTION_HISTORY_LEVEL,
+    TRANSACTIONS_LEVEL,
+)
 from flyq.model.security import NO_SECURITY
 from flyq.model.slow_broker import Cause
 
@@ -69,9 +77,11 @@ VERSION = 13
 _VERSION_WITH_HISTORY = 9
 _VERSION_WITH_BACKUP = 8
 _VERSION_WITH_TRANSACTIONS = 7
+_VERSION_WITH_DISK_STATE = 6
 _VERSION_WITH_ROSTER = 5
 _VERSION_WITH_SECURITY = 4
 _VERSION_WITHOUT_SECURITY = 3
+_VERSION_WITHOUT_GROUPS = 2
 _READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 13)
 
 
@@ -131,7 +141,7 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 def encode_image(image: MetadataImage) -> bytes:
-    """Encode the image in the newest snapshot version."""
+    """Encode the image. The module docstring says which snapshot version is written."""
     return b"".join(image_pieces(image))
 
 
@@ -148,10 +158,23 @@ def _image_fields(image: MetadataImage) -> list[Any]:
     groups = None if image.groups is None else groups_fields(image.groups)
     # `security.index` is 0 if security has never been configured.
     security = security_fields(image.security) if image.security.index else None
-    roster = [sorted(ids) for ids in msgspec.structs.astuple(image.roster)]
-    content += [groups, security, roster, broker_config_fields(image), transactions_fields(image.transactions)]
-    content += [image.last_backup_ms, history_fields(image.transactions.history)]
-    return [VERSION, *content, *_optional_fields(image)]
+    if image.feature_level >= REASSIGNMENT_LEVEL:
+        roster = [sorted(ids) for ids in msgspec.structs.astuple(image.roster)]
+        if image.feature_level >= TRANSACTIONS_LEVEL:
+            rest = [roster, broker_config_fields(image), transactions_fields(image.transactions)]
+            if image.feature_level >= TRANSACTION_HISTORY_LEVEL:
+                added = [history_fields(image.transactions.history), *_optional_fields(image)]
+                version = max(known for known in _READABLE_VERSIONS if known <= image.feature_level)
+                return [version, *content, groups, security, *rest, image.last_backup_ms, *added]
+            if image.feature_level >= BACKUP_LEVEL:
+                return [_VERSION_WITH_BACKUP, *content, groups, security, *rest, image.last_backup_ms]
+            return [_VERSION_WITH_TRANSACTIONS, *content, groups, security, *rest]
+        version = _VERSION_WITH_DISK_STATE if image.feature_level >= DISK_STATE_LEVEL else _VERSION_WITH_ROSTER
+        optional = [roster, settings] if (settings := broker_config_fields(image)) else [roster] if any(roster) else []
+        return [version, *content, groups, security, *optional]
+    if security is not None:
+        return [_VERSION_WITH_SECURITY, *content, groups, security]
+    return [_VERSION_WITHOUT_GROUPS, *content] if groups is None else [_VERSION_WITHOUT_SECURITY, *content, groups]
 
 
 def _optional_fields(image: MetadataImage) -> list[Any]:

@@ -107,8 +107,6 @@ class History:
                 backup.protected_until_ms = _UNTIL_TAKEOVER
         self.protected = [backup for backup in own if backup.protected_until_ms and backup.backup_id not in kept]
         kept |= {backup.backup_id for backup in present if backup.guest != self.guest or backup.protected_until_ms}
-        if self.guest and (owners_last := next((backup for backup in present if not backup.guest), None)):
-            owners_last.pinned = True  # so that an owner that runs FlyQ 0.4 can continue
         self.expired = [backup for backup in present if backup.backup_id not in kept]
         return earlier, kept
 

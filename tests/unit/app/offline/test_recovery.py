@@ -31,6 +31,15 @@ def test_refusals_and_dry_runs_change_nothing(tmp_path: Path) -> None:
     assert contents(tmp_path) == before
 
 
+def test_a_lost_broker_that_the_survivor_would_wait_for_is_refused(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("tests.support.brokers.stopped_brokers.HIGHEST_LEVEL", 12)
+    stopped_cluster(tmp_path, 3)
+    before = contents(tmp_path)
+    with pytest.raises(UsageError, match=r"lost broker 2 last ran .* recover with FlyQ 0\.11\.0"):
+        recover_cluster(FS, f"{tmp_path}/1/data")
+    assert contents(tmp_path) == before
+
+
 @pytest.mark.parametrize("survivor", [1, 4])
 def test_a_voter_or_an_observer_recovers_and_can_repeat_that(tmp_path: Path, survivor: int) -> None:
     stopped_cluster(tmp_path, 3, observer=True)

@@ -7,6 +7,7 @@ import pytest
 from flyq.metadata.commands import commands as c
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
+from flyq.model import cbor
 from flyq.model.errors import InvalidRequest, MetadataConflict
 from flyq.replica.liveness.preferred import can_elect_preferred
 from tests.support.metadata.cluster import MetadataCluster
@@ -92,10 +93,12 @@ def test_disk_state_needs_the_feature_level():
     cluster = MetadataCluster.at_level(5)
     with pytest.raises(InvalidRequest, match="level 6"):
         cluster.set_disk_state(1, full=True)
+    assert cbor.decode(encode_image(cluster.image))[0] == 5
 
 
 def test_snapshots_keep_the_disk_state(cluster):
     cluster.set_disk_state(1, full=True)
     cluster.set_disk_state(2, stalled=True)
     data = encode_image(cluster.image)
+    assert cbor.decode(data)[0] == 6
     assert decode_image(data) == cluster.image

@@ -115,6 +115,8 @@ def test_o5_without_a_live_broker_there_is_no_coordinator() -> None:
 def test_creation_is_idempotent_and_needed() -> None:
     cluster = Cluster(offsets=False)
     cluster.refused(join(), NotReady)
+    before = encode_image(cluster.image)
+    assert before[1] == 2  # an older FlyQ reads it
     first = cluster.ok(CreateOffsetsTopic(2))
     assert cluster.ok(CreateOffsetsTopic(7)) == first == {"topic_id": 6, "partitions": 2}
     cluster.refused(DeleteTopic(6), InternalTopic)

@@ -300,3 +300,7 @@ def test_a_snapshot_keeps_everything() -> None:
     other.restore(metadata.machine.snapshot(), metadata.index)
     assert other.image == metadata.machine.image
     assert decide(other.image.security, "User:ann", Operation.READ, ResourceKind.TOPIC, "orders").allowed
+
+
+def test_without_security_the_snapshot_is_the_one_that_older_brokers_read() -> None:
+    assert Metadata().machine.snapshot()[:2] == bytes([0x80 + 8, 2])
