@@ -7,9 +7,9 @@ best-effort producers are not registered.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from weakref import WeakSet
+from collections.abc import Callable
 
+from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.producer.failures import Failure, FailureLog, delivery_failed, raise_failures
 from flyq.host.clock import boot_time
 from flyq.model.errors import DeliveryFailed
@@ -25,23 +25,6 @@ NOT_COMMITTED = "; the records since the last commit are not committed, and will
 NOT_ACCEPTED = "; the jobs that finished meanwhile are not accepted, and will be delivered again" + _REMEDY
 
 
-class Outputs:
-    """The producers of one client that raise their failures.
-
-    Attributes:
-        flushes: For each open producer, a function that waits for the outcomes of its earlier sends.
-        gates: Those of the client's consumers and workers. They keep a failure after its producer has closed.
-    """
-
-    def __init__(self) -> None:
-        self.flushes: dict[object, Callable[[], Awaitable[None]]] = {}
-        self.gates: WeakSet[OutputGate] = WeakSet()
-
-    def add_failure(self, failure: Failure) -> None:
-        for gate in self.gates:
-            gate.failures.add(failure)
-
-
 class OutputGate:
     """Decides whether one consumer or worker may store its progress. Earlier failures cannot concern its records.
 
@@ -51,23 +34,23 @@ class OutputGate:
         has_raised: Whether `raise_if_refused` has raised.
     """
 
-    def __init__(self, outputs: Outputs, consequence: str) -> None:
+    def __init__(self, producers: ProducerRegistry, consequence: str) -> None:
         self.failures = FailureLog()
         self.on_refusal: Callable[[], None] = lambda: None
         self.has_raised = False
-        self._outputs = outputs
+        self._producers = producers
         self._consequence = consequence
         self.refused: list[Failure] = []
-        outputs.gates.add(self)
+        producers.sinks.add(self.failures)
 
     @property
     def needs_check(self) -> bool:
         """Whether `check` could wait or refuse. Thread-safe, because a producer fails its records before it leaves."""
-        return bool(self._outputs.flushes or self.failures.unread())
+        return bool(self._producers.flushes or self.failures.unread())
 
     async def check(self) -> DeliveryFailed | None:
         """Wait for the sends made so far, but not for later ones. Return an error if a failure is unread."""
-        if len(flushes := list(self._outputs.flushes.values())) == 1:
+        if len(flushes := list(self._producers.flushes.values())) == 1:
             await flushes[0]()
         elif flushes:
             await asyncio.gather(*(flush() for flush in flushes))

@@ -260,7 +260,7 @@ class Inbox:
             self.handoff = None  # an editable install's older accelerator cannot follow an abort
         writer.sender.load_check_interval = _SEND_RATE_CHECK_SECONDS
         if isinstance(writer, Writer) and writer.settings.reports_failures:
-            writer._cluster.outputs.flushes[writer] = self.flush  # a commit must also wait for the queued records
+            writer._cluster.producers.flushes[writer] = self.flush  # a commit must also wait for the queued records
 
     @property
     def waiting_bytes(self) -> int:

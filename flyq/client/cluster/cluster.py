@@ -20,6 +20,7 @@ from flyq.client.cluster.connection import Connection, Connector
 from flyq.client.cluster.hedging import AllFailed, RequestFailed, broker_errors, hedge
 from flyq.client.cluster.leader_watch import LeaderWatch
 from flyq.client.cluster.metadata import MetadataCache, TopicView
+from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.cluster.refresher import Refresher
 from flyq.client.cluster.silence import Silence
 from flyq.client.cluster.throttling import wait_for_quota
@@ -27,7 +28,6 @@ from flyq.client.coroutines import wait_for_started
 from flyq.client.credentials.tokens import TOKEN_UNAVAILABLE
 from flyq.client.event_loop import check_loop
 from flyq.client.events import Notifier
-from flyq.client.output_gate import Outputs
 from flyq.client.retry import Backoff
 from flyq.client.settings import ClientSettings
 from flyq.host.concurrency.tasks import start_loop
@@ -96,7 +96,7 @@ class Cluster:
         child used its parent's, brokers would discard new batches as duplicates."""
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
         """Callbacks for when a different cluster is found at this cluster's addresses."""
-        self.outputs = Outputs()
+        self.producers = ProducerRegistry()
         self.waits_in_full = False
         """Whether `short_wait` is `request_timeout_ms`, because the user of a command chose that timeout."""
         self._main_cache = main_cache

@@ -89,7 +89,7 @@ class GroupSession:
         self._standalone_seq = 0
         self._closing = False
         self._sends_heartbeats = False
-        self.gate = OutputGate(cluster.outputs, NOT_COMMITTED)
+        self.gate = OutputGate(cluster.producers, NOT_COMMITTED)
         self.gate.on_refusal = self._interrupt_reading
         self.committer = Committer(cluster, group.group_id, self._standalone_identity, self.gate, is_member=False)
         self._timer: asyncio.Task[None] | None = None

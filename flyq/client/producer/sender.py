@@ -87,7 +87,7 @@ class Sender:
         every loop iteration."""
         self.on_failure: Callable[[FlyqError, str], None] | None = None
         """Called with the error and the topic when records fail, whether or not anyone waits for their delivery."""
-        self.failures = FailedRecords(settings.reports_failures, cluster.outputs.add_failure)
+        self.failures = FailedRecords(settings.reports_failures, cluster.producers.add_failure)
         self._transactional_id = settings.transactional_id
         self._busy = False
         self._cluster = cluster

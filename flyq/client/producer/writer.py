@@ -112,7 +112,7 @@ class Writer:
             self.appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
             self.send_appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
         if settings.reports_failures:
-            cluster.outputs.flushes[self] = self.flush
+            cluster.producers.flushes[self] = self.flush
 
     # -- one record ---------------------------------------------------------------------------------------
 
@@ -574,7 +574,7 @@ class Writer:
     def _stop(self) -> None:
         self._unrouted.stop()
         self.sender.stop()
-        self._cluster.outputs.flushes.pop(self, None)
+        self._cluster.producers.flushes.pop(self, None)
         self.failures.log_unraised()
 
     @property

@@ -8,8 +8,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.events import EventKind, Notifier
-from flyq.client.output_gate import NOT_ACCEPTED, OutputGate, Outputs
+from flyq.client.output_gate import NOT_ACCEPTED, OutputGate
 from flyq.client.queue.held_accepts import HeldAccepts
 from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.queue.retentions import Retentions
@@ -40,10 +41,10 @@ class Shared:
         on_overdue: Called with a job that has exceeded the job timeout.
     """
 
-    def __init__(self, group: bytes, job_seconds: float, events: Notifier, outputs: Outputs) -> None:
+    def __init__(self, group: bytes, job_seconds: float, events: Notifier, producers: ProducerRegistry) -> None:
         self.group = group
         self.jobs = SharedJobs(job_seconds, lambda: self.wake_driver())
-        self.gate = OutputGate(outputs, NOT_ACCEPTED)
+        self.gate = OutputGate(producers, NOT_ACCEPTED)
         self.gate.on_refusal = lambda: self.on_change()
         self.accepts = HeldAccepts(self.gate, self.jobs, self.post, lambda: self.wake_driver())
         self.retentions = Retentions()

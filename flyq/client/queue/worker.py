@@ -70,7 +70,7 @@ class Worker(Generic[K, V]):
         self._topics = topics
         self._time_limit = TimeLimit(job_timeout_ms / 1000, "job_timeout_ms")
         self._deserializer = deserializer
-        self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events, cluster.outputs)
+        self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events, cluster.producers)
         self._jobs = self._shared.jobs
         self._session = WorkerSession(cluster, heartbeats, self._shared, topics, settings)
         self._schedulers = [Scheduler(cluster, heartbeats, *each) for each in by_topic(schedules).items()]

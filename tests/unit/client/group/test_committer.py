@@ -5,11 +5,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.group import committer as module
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.committer import Committer
 from flyq.client.group.membership import CommitIdentity
-from flyq.client.output_gate import OutputGate, Outputs
+from flyq.client.output_gate import OutputGate
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import CommitFailed, OffsetConflict
 from flyq.model.messages.offset import OffsetCommitResult
@@ -22,7 +23,7 @@ class Consumer:
 
     def __init__(self):
         cluster = Mock(spawn=lambda work, name: asyncio.create_task(work), settings=Mock(request_timeout_ms=1000))
-        gate = OutputGate(Outputs(), "")
+        gate = OutputGate(ProducerRegistry(), "")
         self.committer = Committer(cluster, b"g", lambda keys: CommitIdentity(b"m", 0, 7, keys), gate, is_member=False)
         self.owned, self.results = AssignedPartition(KEY, 1), []
         self.sent = []

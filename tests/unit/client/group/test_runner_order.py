@@ -16,13 +16,14 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from flyq import Producer, Retry
+from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.events import Notifier
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.confirmation import Confirmation
 from flyq.client.group.passes import PassRunner
 from flyq.client.group.runner import Runner, RunnerInputs, RunSettings
 from flyq.client.handlers.failure import Failed, Failure
-from flyq.client.output_gate import OutputGate, Outputs
+from flyq.client.output_gate import OutputGate
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ProducerSettings
@@ -44,7 +45,7 @@ class Group:
 
     membership = rebalance = None
     group_id = b"g"
-    gate = OutputGate(Outputs(), "")
+    gate = OutputGate(ProducerRegistry(), "")
 
     def __init__(self, keys: str, ordering: str, concurrency: int, shutdown: float, kind: type = PassRunner) -> None:
         self.kind = kind
