@@ -334,7 +334,7 @@ class Producer(Generic[K, V]):
     @_with_calling_task
     @checked
     async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
-        """Wait until every record enqueued so far is acknowledged or has failed.
+        """Wait until the records of every send that has begun are acknowledged or have failed.
 
         Args:
             timeout_ms: The maximum wait in milliseconds, or None for no limit.

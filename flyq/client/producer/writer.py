@@ -97,6 +97,8 @@ class Writer:
             cluster, self.accumulator, self.sender, settings.delivery_timeout_ms / 1000, self._grant_buffer_space
         )
         self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._running_sends: dict[asyncio.Future[Delivery | None], None] = {}
+        """The calls that may have records outside the buffer, in call order."""
         self._closing = False
         self._close_task: asyncio.Task[None] | None = None
         self._yield = CooperativeYield()
@@ -263,21 +265,45 @@ class Writer:
     async def _enqueue(self, record: Record) -> Delivery:
         """Enqueue a serialized record, waiting for buffer space or newer metadata if necessary."""
         topic, value, key, headers, partition, timestamp = record
-        if self._space_waiters:
-            await self.room(size_of(key, value, headers) + EMPTY_SIZE)
+        running = delivery = None
         refreshed = False
-        while True:
-            try:
-                if (replaced := self.replaced_send_nowait()) is None:
-                    return self.send_nowait(record)
-                return replaced(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
-            except BufferFull:
+        try:
+            if self._space_waiters:
+                running = self._begin_send()
                 await self.room(size_of(key, value, headers) + EMPTY_SIZE)
-            except _STALE_METADATA_ERRORS:
-                if refreshed:
-                    raise
-                refreshed = True
-                await self._refresh_metadata(topic)
+            while True:
+                try:
+                    if (replaced := self.replaced_send_nowait()) is None:
+                        delivery = self.send_nowait(record)
+                    else:
+                        delivery = replaced(
+                            topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
+                        )
+                    return delivery
+                except BufferFull:
+                    running = running or self._begin_send()
+                    await self.room(size_of(key, value, headers) + EMPTY_SIZE)
+                except _STALE_METADATA_ERRORS:
+                    if refreshed:
+                        raise
+                    refreshed = True
+                    running = running or self._begin_send()
+                    await self._refresh_metadata(topic)
+        finally:
+            if running is not None:
+                self._end_send(running, delivery)
+
+    def _begin_send(self) -> asyncio.Future[Delivery | None]:
+        """Make later flushes wait for a call, until `_end_send`."""
+        running: asyncio.Future[Delivery | None] = self._loop.create_future()
+        self._running_sends[running] = None
+        return running
+
+    def _end_send(self, running: asyncio.Future[Delivery | None], delivery: Delivery | None = None) -> None:
+        """Leave the flushes to wait for `delivery`. An exception of the call is only its caller's."""
+        del self._running_sends[running]
+        if not self._loop.is_closed():  # otherwise the call's task is being garbage collected
+            running.set_result(delivery)
 
     async def send_buffered(self, record: Record) -> None:
         """Enqueue one of the many serialized records of an exactly-once run. Unlike `send`, this rarely yields."""
@@ -324,12 +350,16 @@ class Writer:
         if self._closing:
             raise ClientClosed("the producer is closed")
         check_loop(self._loop)
-        queues = self._topics.get(topic) or await self._queues(topic)
-        queues.pending_calls += 1
+        running = self._begin_send()
         try:
-            return await self._send_all(queues, records, partition)
+            queues = self._topics.get(topic) or await self._queues(topic)
+            queues.pending_calls += 1
+            try:
+                return await self._send_all(queues, records, partition)
+            finally:
+                queues.pending_calls -= 1
         finally:
-            queues.pending_calls -= 1
+            self._end_send(running)
 
     async def _send_all(self, queues: TopicQueues, records: Sequence[Any], partition: int | None) -> SendResults:
         if partition is not None and not 0 <= partition < queues.count:
@@ -518,19 +548,34 @@ class Writer:
             check_loop(self._loop)
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
+                running_sends = list(self._running_sends)
                 lookups = self._unrouted.lookups()
                 while lookups:  # a slow lookup must not delay the records of other topics
-                    self.accumulator.skip_linger(self._time())
-                    self.sender.send_if_due()
+                    self._send_now()
                     _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)
-                batches = self.accumulator.skip_linger(self._time())
-                self.sender.send_if_due()
-                await wait_all(batches)
+                await wait_all(self._send_now())
+                for running in running_sends:
+                    await self._wait_for_send(running)
                 # With acks=0 there is no response, so also wait until the brokers have read the requests.
                 await self.sender.wait_until_read()
         except TimeoutError:
             message = f"flush timed out with {self.accumulator.buffered} bytes undelivered after {timeout_ms} ms"
             raise DeliveryTimeout(self.explain_pending(message)) from None
+
+    def _send_now(self) -> Iterable[Batch]:
+        """End the linger time of all incomplete batches, and return them."""
+        batches = self.accumulator.skip_linger(self._time())
+        self.sender.send_if_due()
+        return batches
+
+    async def _wait_for_send(self, running: asyncio.Future[Delivery | None]) -> None:
+        if not running.done():
+            self._send_now()  # the call may need the space of lingering batches
+            await asyncio.wait([running])
+        delivery = running.result()
+        while isinstance(delivery, Delivery) and not delivery.done:  # a mock may return anything
+            self._send_now()
+            await wait_for(delivery._batch)
 
     def explain_pending(self, message: str, delivery: Delivery | None = None) -> str:
         """Add to a timeout's message the cause and, for a `delivery`, whether it may be in the log. Thread-safe."""
