@@ -18,7 +18,7 @@ from flyq.model.errors import ClientClosed
 from flyq.sync.boundary import STOP_SECONDS, Background, Call
 from flyq.sync.callbacks import Callbacks
 from flyq.sync.child_exit import at_child_exit
-from flyq.sync.connection import Connection, open_connections
+from flyq.sync.connection import Connection, failed_connections, open_connections
 from flyq.sync.deadline import Waiter, limit_each_wait
 from flyq.sync.exit_status import fail_at_exit
 from flyq.sync.log_locks import prepare_to_wait
@@ -111,10 +111,10 @@ class _ExitHandler:
 
     def __del__(self) -> None:
         if self._closes and self._pid == os.getpid():
-            clients = [each for each in open_connections.copy() if each.background is running()]
+            connections = [*open_connections.copy(), *failed_connections]
+            clients = [each for each in connections if each.background is running()]
             _shut_down()
-            flushes = [flush for client in clients for flush in client.final_flushes]
-            if any(flush.has_failures_to_raise for flush in flushes):
+            if any(client.has_failures_to_raise for client in clients):
                 fail_at_exit()
 
 

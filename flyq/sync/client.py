@@ -34,6 +34,7 @@ from flyq.sync.background import current, running
 from flyq.sync.boundary import Background
 from flyq.sync.connection import Connection
 from flyq.sync.consumer import Consumer, ConsumerBatch, ThreadListener, in_chunks
+from flyq.sync.exit_status import failing_exit_if_uncaught
 from flyq.sync.producer import Producer
 from flyq.sync.worker import Worker
 from flyq.sync.wrappers import arguments, same_doc
@@ -126,7 +127,7 @@ class Client:
         """
         self._closed = True
         if (connection := self._connections.get(running())) is not None:
-            with closing_producers(connection.final_flushes):
+            with failing_exit_if_uncaught(), closing_producers(connection.final_flushes):
                 connection.close_part(connection.finish)
             connection.inner._raise_unseen_errors()
 

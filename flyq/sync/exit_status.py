@@ -1,4 +1,4 @@
-"""Makes the exit status nonzero after records have failed in the flush at exit.
+"""Makes the exit status nonzero if failed records have reached no caller that could handle them.
 
 An exit handler cannot set the status, and `os._exit` would skip the rest of the cleanup, such as writing the buffers of
 open files. Python itself exits with 120 if it cannot flush a standard stream, and completes its cleanup.
@@ -7,7 +7,13 @@ open files. Python itself exits with 120 if it cannot flush a standard stream, a
 from __future__ import annotations
 
 import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from typing import Any
+
+from flyq.model.errors import DeliveryFailed
 
 
 class _FailingOnce:
@@ -33,4 +39,23 @@ class _FailingOnce:
 
 def fail_at_exit() -> None:
     """Make the interpreter, which is already running its exit handlers, exit with 120."""
-    sys.stderr = _FailingOnce(sys.stderr)
+    if not isinstance(sys.stderr, _FailingOnce):
+        sys.stderr = _FailingOnce(sys.stderr)
+
+
+@contextmanager
+def failing_exit_if_uncaught() -> Iterator[None]:
+    """Enclose a call that an exit handler may make. Python only prints the exception of such a handler."""
+    try:
+        yield
+    except DeliveryFailed:
+        is_exiting = not threading.main_thread().is_alive()
+        if is_exiting and getattr(sys.unraisablehook, "func", None) is not _on_unraisable:
+            sys.unraisablehook = partial(_on_unraisable, sys.unraisablehook)
+        raise
+
+
+def _on_unraisable(previous_hook: Callable[[Any], object], unraisable: Any) -> None:
+    if isinstance(unraisable.exc_value, DeliveryFailed):
+        fail_at_exit()
+    previous_hook(unraisable)

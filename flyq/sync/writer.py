@@ -28,6 +28,7 @@ from flyq.sync.boundary import Call
 from flyq.sync.connection import Connection
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Delivery, Inbox
+from flyq.sync.exit_status import failing_exit_if_uncaught
 
 _clock = SystemClock()
 _wall_ms = _clock.wall_ms
@@ -122,7 +123,8 @@ class BlockingWriter:
 
     def flush(self, timeout_ms: int | None) -> None:
         self.wait_for_outcomes(timeout_ms)
-        self._inner.failures.raise_in_thread()
+        with failing_exit_if_uncaught():
+            self._inner.failures.raise_in_thread()
 
     def wait_for_outcomes(self, timeout_ms: int | None) -> None:
         async def flush() -> bool:
@@ -155,7 +157,7 @@ class BlockingWriter:
 
     def close(self, timeout_ms: int | None) -> None:
         seconds = self._connection.close_timeout if timeout_ms is None else timeout_ms / 1000
-        with closing_producers([self.final_flush]):
+        with failing_exit_if_uncaught(), closing_producers([self.final_flush]):
             if not self._inbox.has_ended:
                 # An earlier call may have a longer timeout.
                 limit = None if self._inbox.closed else seconds + _CLOSE_GRACE_SECONDS
