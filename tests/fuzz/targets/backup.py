@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
-from flyq.cli.admin.backup import _parse_age
+from flyq.cli.common.options import option_duration_ms
 from flyq.client.backup.location import storage_url
 from flyq.client.backup.manifest import decode_manifest
 from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
@@ -20,8 +20,12 @@ def _manifest(body: bytes) -> None:
     RestorePlan(manifest, ClusterMetadata("new", 1), RestoreOptions(), "anonymous", 0)
 
 
+def _age(data: bytes) -> None:
+    option_duration_ms("--keep-for", data.decode(errors="replace"), could_mean_months=True)
+
+
 TARGETS = (
     Target("backup-manifest", _manifest, [_GOLDEN.partition(b"\n")[2]]),
-    Target("backup-age", lambda data: _parse_age(data.decode(errors="replace")), [b"30d", b"1h30m"]),
+    Target("backup-age", _age, [b"30d", b"1h30m"]),
     Target("backup-location", lambda data: storage_url(data.decode(errors="replace")), [b"s3://bucket/a/b", b"/dir"]),
 )

@@ -62,7 +62,7 @@ def test_invalid_declarations(arguments, message):
         Schedule(**{"name": "s", "topic": "t"} | arguments)
 
 
-@pytest.mark.parametrize("every", ["5m", "300", "5 minutes", "PT5M"])
+@pytest.mark.parametrize("every", ["5m", "300s", "5 minutes", "PT5M"])
 def test_an_interval_as_text(every):
     assert Schedule("s", "t", every=every).rule == "every 300s"
 
