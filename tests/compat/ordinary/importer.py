@@ -12,7 +12,7 @@ async def main():
         await client.admin.create_topics(
             {"ledger": {"num_partitions": 6}, "refunds": {"configs": {"validators": "key-required"}}}
         )
-        async with client.producer() as producer:
+        async with client.producer(raise_errors=True) as producer:
             for day, topic in FILES.items():
                 await producer.send_many(topic, [f"{day} {row}".encode() for row in range(100)])
                 try:

@@ -426,7 +426,7 @@ def test_a_missing_topic_is_an_error(worker):
         ("jobs:show -t t --value-codec yaml", "takes text, json, cbor"),
         ("jobs:show -t t --retry-on int", "not an exception class"),
         ("jobs:show -t t --outage-on int", "--outage-on int is not an exception class"),
-        ("jobs:show -t t --backoff soon", "backoff must have the form"),
+        ("jobs:show -t t --backoff soon", "--backoff: 'soon' is not a duration"),
         ("jobs:show -t t --dead-letter-topic t", "would repeat forever"),
         ("jobs:show -t t --transactional-id x", "handle(record, producer)"),
         ("jobs:show -t t --confirm commit", "--confirm commit needs a handler of the form"),
