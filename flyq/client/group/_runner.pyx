@@ -117,7 +117,10 @@ cdef inline object take_sends(call, target, now):
     """Give the call new `TrackedSends`, and return its old ones as an `Unconfirmed`."""
     sends = SENDS.get(call)
     reference = PyWeakref_NewRef(sends, None)
-    SENDS.set(call, TrackedSends(target, False, now))
+    following = TrackedSends(target, False, now)
+    following.task = sends.task
+    sends.task = None
+    SENDS.set(call, following)
     # A delivery costs less to keep than `sends`, which is needed only if a task can still send through it.
     # Keeping `sends` is always correct, so it does not matter when the garbage collector frees it.
     if (delivery := only_delivery(sends)) is not None:

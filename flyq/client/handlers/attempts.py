@@ -154,7 +154,7 @@ class Attempts:
                 if self.hung and self.is_hung(call.record):
                     return self._timeout(call, _NOT_CALLED)._replace(was_skipped=True)
                 if producer is not None:
-                    call.sends = TrackedSends(producer, self._is_blocking, call.started)
+                    call.sends = TrackedSends(producer, self._is_blocking, call.started, task=call.task)
                 try:
                     result = self._caller(call)
                     if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
@@ -164,6 +164,8 @@ class Attempts:
                             await run_returned(result)
                     elif self._warn_if_not_async:
                         self._warn_of_plain_function()
+                    if type(call.sends) is TrackedSends:
+                        call.sends.task = None
                     if _forks != self._forks:
                         exit_fork(None)
                     if call.lost_output is not None:
@@ -251,6 +253,7 @@ class Attempts:
         if _forks != self._forks:
             exit_fork(error)
         if type(call.sends) is TrackedSends:
+            call.sends.task = None
             call.sends.dismiss()
         if call.lost_output is not None:
             self._stop_run(call.lost_output)

@@ -19,6 +19,7 @@ from flyq.client.handlers.call import Call, Caller, current_call
 from flyq.client.handlers.contexts import CallerContext, RunInContext, run_with
 from flyq.client.handlers.failure import ExecutorFailed, Failed, assess, describe
 from flyq.client.handlers.remote_producer import ProducerServer, RemoteProducer, Request
+from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.producer.misuse import misuse, stop_current_run
 from flyq.client.records import AnyRecord
@@ -133,6 +134,8 @@ class ThreadCaller:
 
     def _call_handler(self, call: Call, record: AnyRecord | None, producer: Any) -> Any:
         """Return the handler's result if that is a coroutine."""
+        if type(sends := call.sends) is TrackedSends:
+            sends.thread = call.thread
         try:
             if record is None:
                 record = call.record if self._settings.deserializer is None else self._decode(call)
@@ -149,6 +152,9 @@ class ThreadCaller:
             if os.getpid() != self._pid:
                 exit_fork(error)
             raise
+        finally:
+            if type(sends) is TrackedSends:
+                sends.thread = None
         return None
 
 
@@ -161,7 +167,10 @@ def _request_from_thread(
         raise UsageError("the handler's attempt has ended, so its producer sends no more records")
     # The handler's own context has its current span, but a thread that it started may have none.
     context = copy_context() if current_call.get() is call else context.copy()
-    return context.run(asyncio.run_coroutine_threadsafe, server.serve(request), loop).result()
+    work = server.serve(request)
+    if type(call.sends) is TrackedSends and call.sends.is_called_by_handler():
+        work = call.sends.run_for_handler(work)
+    return context.run(asyncio.run_coroutine_threadsafe, work, loop).result()
 
 
 def executor_caller(handler: Callable[..., Any], settings: RunSettings, spans: AttemptSpans) -> Caller:

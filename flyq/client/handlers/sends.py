@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from datetime import timedelta
@@ -14,8 +15,9 @@ import msgspec
 
 from flyq.client.arguments import checked, to_ms
 from flyq.client.events import log
+from flyq.client.handlers.awaited_tasks import is_awaited_only_by
 from flyq.client.producer.attempt import AttemptOutput, Send
-from flyq.client.producer.batch import Batch, Delivery
+from flyq.client.producer.batch import Batch, Delivery, copy_without_traceback
 from flyq.client.producer.failures import failure_of
 from flyq.client.producer.misuse import NOT_AWAITED, misuse
 from flyq.client.producer.producer import Producer, marked_as_coroutine_function
@@ -32,10 +34,17 @@ _Send = Callable[..., Coroutine[Any, Any, Any]]
 _LATE_SEND = "a handler's producer was used after the handler had returned, so its record does not wait for this send"
 
 
+class _SharedSend(msgspec.Struct):
+    """The result of a send that may be the output of another record. Its failure stays unread, for the `OutputGate`."""
+
+    result: Any
+
+
 class TrackedSends(msgspec.Struct, eq=False, weakref=True):
     """The sends of one attempt, through an asyncio or a blocking producer.
 
-    An error that a method raises is the handler's to catch. Errors in deliveries and results fail the attempt.
+    An error that a method raises is the handler's to catch. Errors in deliveries and results fail the attempt. They
+    count as read only if the handler itself has made the send, because other code may send for other records too.
     """
 
     _target: Any
@@ -50,6 +59,10 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
     _is_dismissed: bool = False
     failed_topic: str | None = None
     """The topic of the result whose error `confirm` has raised, if it is known."""
+    task: asyncio.Task[Any] | None = None
+    """The handler's task, until the handler returns."""
+    thread: int | None = None
+    """The same for the thread of a plain function."""
 
     @classmethod
     def of(cls, attempt: Unconfirmed, started: float) -> TrackedSends:
@@ -59,13 +72,31 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
     def producer(self) -> Any:
         return (BlockingTrackedProducer if self._is_blocking else TrackedProducer)(self._target, self)
 
-    def add(self, result: Any) -> Any:
-        """Track what a send has returned. Thread-safe."""
+    def is_called_by_handler(self) -> bool:
+        """Whether the caller is the running handler, or a task for which only that handler waits."""
+        if self.thread is not None and self.thread == threading.get_ident():
+            return True
+        if (owner := self.task) is None or asyncio._get_running_loop() is None:
+            return False
+        task = asyncio.current_task()
+        return task is owner or (task is not None and is_awaited_only_by(task, owner))
+
+    async def run_for_handler(self, work: Coroutine[Any, Any, Any]) -> Any:
+        """Await a request for which the handler's thread waits."""
+        owner = self.task
+        self.task = asyncio.current_task()
+        try:
+            return await work
+        finally:
+            self.task = owner
+
+    def add(self, result: Any, is_own: bool) -> Any:
+        """Track what a send has returned. `is_own` says that the handler has made it. Thread-safe."""
         if type(result) is RecordMetadata:
             pass
         elif not self._is_closed:
-            self._results.append(result)
-        elif self._is_dismissed:
+            self._results.append(result if is_own else _SharedSend(result))
+        elif self._is_dismissed and is_own:
             _dismiss(result)
         elif not self._has_warned:
             self._has_warned = True
@@ -73,7 +104,7 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
         return result
 
     def dismiss(self) -> None:
-        """Count the failures of all sends as read, because the attempt has failed, so its record is not finished."""
+        """Count the failures of the handler's own sends as read, because its record is not finished."""
         self._is_dismissed = self._is_closed = True
         for result in self._results.copy():
             _dismiss(result)
@@ -87,16 +118,18 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
     def expect(self, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Coroutine[Any, Any, Any]:
         """Return a coroutine for the send, which the handler must await. Without `kwargs`, `args` is a `Record`."""
         token = object()
-        coroutine = self._calls[token] = self._send(token, send, args, kwargs)
+        coroutine = self._calls[token] = self._send(token, send, args, kwargs, self.is_called_by_handler())
         return coroutine
 
-    async def _send(self, token: object, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Any:
+    async def _send(
+        self, token: object, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None, is_own: bool = True
+    ) -> Any:
         try:
             if kwargs is not None:
-                return self.add(await send(*args, **kwargs))
+                return self.add(await send(*args, **kwargs), is_own)
             topic, value, key, headers, partition, timestamp = args  # much faster than passing a dict
             result = await send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
-            return self.add(result)
+            return self.add(result, is_own)
         except Exception:
             self.add_failed_task()
             raise
@@ -200,32 +233,56 @@ def _dismiss(result: Any) -> None:
 
 
 def _errors_of(result: Any) -> list[FlyqError]:
-    if isinstance(result, SendResults):
-        outcomes: Iterable[object] = result if result.first_error else ()
+    outcomes: Iterable[object]
+    if type(result) is _SharedSend:
+        outcomes = [_peek(result.result)]
+    elif isinstance(result, SendResults):
+        outcomes = result if result.first_error else ()
     else:
         outcomes = [result.exception()] if result.done else ()
     return [outcome for outcome in outcomes if isinstance(outcome, FlyqError)]
 
 
+def _peek(result: Any) -> RecordMetadata | FlyqError | None:
+    """Return the first error, if there is one yet, and leave it unread."""
+    if isinstance(result, SendResults):
+        return result._peek_error()
+    return result._peek() if result.done else None
+
+
 def _topic_of(result: Any) -> str | None:
+    if type(result) is _SharedSend:
+        result = result.result
     if isinstance(result, SendResults):  # without a batch if the producer itself has rejected every record
         return next((batch.topic for batch in batches_of(result._parts)), None)
     return result._batch.topic if isinstance(result, Delivery) else getattr(result, "_topic", None)
 
 
 async def _confirm(result: Any) -> None:
-    if isinstance(result, SendResults):
+    if type(result) is _SharedSend:
+        if not isinstance(result.result, SendResults):
+            await _wait_until_done(result.result)
+        if isinstance(outcome := _peek(result.result), FlyqError):
+            raise copy_without_traceback(outcome)
+    elif isinstance(result, SendResults):
         if (error := result.first_error) is not None:
             raise error
     elif hasattr(result, "__await__"):
         await result
     else:  # a delivery of `flyq.sync`, whose loop may be another one
-        if not result.done:
-            done = asyncio.Event()
-            # Not `add_done_callback`, which would wait behind the application's callbacks.
-            result._notify(partial(_set_from_thread, asyncio.get_running_loop(), done))
-            await done.wait()
+        await _wait_until_done(result)
         result.result()
+
+
+async def _wait_until_done(delivery: Any) -> None:
+    if delivery.done:
+        return
+    done = asyncio.Event()
+    if isinstance(delivery, Delivery):
+        delivery.add_done_callback(lambda _: done.set())
+    else:  # its `add_done_callback` would wait behind the application's callbacks
+        delivery._notify(partial(_set_from_thread, asyncio.get_running_loop(), done))
+    await done.wait()
 
 
 def _set_from_thread(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> None:
@@ -263,7 +320,7 @@ class _Proxy(msgspec.Struct, eq=False, dict=True, weakref=True):
         return getattr(object.__getattribute__(self, "_producer"), name)
 
     def send_nowait(self, *args: Any, **kwargs: Any) -> Any:
-        return self._sends.add(self._producer.send_nowait(*args, **kwargs))
+        return self._sends.add(self._producer.send_nowait(*args, **kwargs), self._sends.is_called_by_handler())
 
 
 class TrackedProducer(_Proxy):
@@ -308,10 +365,10 @@ class BlockingTrackedProducer(_Proxy):
     """Stands for a `flyq.sync.Producer`."""
 
     def send(self, *args: Any, **kwargs: Any) -> Any:
-        return self._sends.add(self._producer.send(*args, **kwargs))
+        return self._sends.add(self._producer.send(*args, **kwargs), self._sends.is_called_by_handler())
 
     def send_many(self, *args: Any, **kwargs: Any) -> Any:
-        return self._sends.add(self._producer.send_many(*args, **kwargs))
+        return self._sends.add(self._producer.send_many(*args, **kwargs), self._sends.is_called_by_handler())
 
     @checked
     def flush(self, timeout_ms: int | timedelta | None = None) -> None:

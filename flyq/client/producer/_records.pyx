@@ -587,7 +587,7 @@ cdef class PendingSend:
     """A call of `send`, which `attempt.complete_send` carries out when it is awaited."""
 
 
-cdef Slot PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED, FAILED_TASKS
+cdef Slot PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED, FAILED_TASKS, HANDLER_TASK
 
 
 @cython.final
@@ -631,16 +631,24 @@ def only_delivery(sends, /):
 
 def tracked_send(proxy_type, sends_type):
     """Return a replacement for `TrackedProducer.send`."""
-    global PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED, FAILED_TASKS
+    global PROXY_SENDS, TARGET, CALLS, RESULTS, IS_CLOSED, FAILED_TASKS, HANDLER_TASK
+    from asyncio import _get_running_loop, current_task
+
     find_slots()
     PROXY_SENDS = Slot(proxy_type, "_sends")
     FAILED_TASKS = Slot(sends_type, "_failed_tasks")
+    HANDLER_TASK = Slot(sends_type, "task")
     TARGET, CALLS, RESULTS, IS_CLOSED = slots(sends_type, "_target _calls _results _is_closed")
 
     def send(self, topic=REQUIRED, value=None, *, key=None, headers=None, partition=None, timestamp=None):
         require_topic(topic)
+        sends = PROXY_SENDS.get(self)
+        record = (topic, value, key, headers, partition, timestamp)
+        task = HANDLER_TASK.get(sends)
+        if task is None or (loop := _get_running_loop()) is None or current_task(loop) is not task:
+            return sends.expect(TARGET.get(sends).send, record, None)
         cdef TrackedSend pending = TrackedSend.__new__(TrackedSend)
-        pending.sends, pending.record = PROXY_SENDS.get(self), (topic, value, key, headers, partition, timestamp)
+        pending.sends, pending.record = sends, record
         pending.method = TARGET.get(pending.sends).send
         coroutine = complete_send(pending)
         (<dict?>CALLS.get(pending.sends))[pending] = coroutine

@@ -281,3 +281,53 @@ async def test_the_synchronous_client_with_a_pool(broker, client, name, way):
     with pytest.raises(DeliveryFailed, match="will be delivered again"):
         await asyncio.to_thread(copy)
     assert await committed(client, name) <= REFUSED
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+@pytest.mark.parametrize("sender", ["task", "task of a failed attempt", "later handler"])
+async def test_a_producer_argument_that_sends_for_other_records_hides_no_failure(client, name, kind, sender):
+    requests, first = asyncio.Queue(), []
+
+    async def send_for_all(producer):
+        while True:
+            record, sent = await requests.get()
+            await send(client, producer, record)
+            sent.set_result(None)
+
+    async def handle(record, producer):
+        if not first:
+            first.extend([producer, asyncio.create_task(send_for_all(producer))])
+            if sender == "task of a failed attempt":
+                raise ConnectionError
+        if sender == "later handler":
+            await send(client, first[0], record)
+        else:
+            requests.put_nowait((record, sent := asyncio.get_running_loop().create_future()))
+            await sent
+
+    async with asyncio.timeout(10), reader_of(client, name, kind) as reader:
+        with pytest.raises(DeliveryFailed, match="will be delivered again"):
+            await reader.run(handle, producer=client.producer(), dead_letter_topic=None)
+    first[1].cancel()
+    assert await committed(client, name) <= REFUSED
+
+
+@pytest.mark.parametrize("way", ["task", "gather", "task group", "wait_for", "thread"])
+async def test_a_send_that_only_its_handler_waits_for_fails_only_the_attempt(client, name, way):
+    async def handle(record, producer):
+        work = send(client, producer, record)
+        if way == "task group":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(work)
+        elif way == "gather":
+            await asyncio.gather(asyncio.gather(work), producer.send("out", b"v", key=record.key))
+        else:
+            await (asyncio.create_task(work) if way == "task" else asyncio.wait_for(work, 20))
+
+    def in_thread(record, producer):
+        producer.send("out", record.value, key=record.key)
+
+    with ThreadPoolExecutor(2) as pool:
+        handler, options = (in_thread, {"executor": pool}) if way == "thread" else (handle, {})
+        dead = await run_until_all_committed(client, name, "group", handler, producer=client.producer(), **options)
+    assert dead == [None]

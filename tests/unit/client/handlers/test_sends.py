@@ -53,7 +53,7 @@ async def test_stored_sends_confirm_the_attempt(count):
 
 async def test_a_task_that_the_handler_left_behind_may_still_send():
     sends = sends_of()
-    asyncio.get_running_loop().call_soon(sends.add, failed())
+    asyncio.get_running_loop().call_soon(sends.add, failed(), True)
     with pytest.raises(DeliveryFailed):
         await sends.confirm()
 
