@@ -134,8 +134,8 @@ class Committer:
 
     async def _send_after_output(self, batch: CommitOffsets) -> Outcome:
         """The offsets were chosen before this call, so the sends that it waits for include their records' output."""
-        advances = any(offset.offset > owned.rewind_offset for owned, offset in batch.items())
-        if advances and (error := await self._gate.check()) is not None:
+        moves = any(offset.offset != _offset_after_refusal(owned) for owned, offset in batch.items())
+        if moves and (error := await self._gate.check()) is not None:
             await self._send_all(_starts_of(batch))
             return dict.fromkeys(batch, error)
         return await self._send_all(batch)
@@ -203,6 +203,11 @@ class Committer:
 
     async def _request_commit(self, identity: CommitIdentity, offsets: CommitOffsets, deadline: float) -> Results:
         return await send_commit(self._cluster, self.request(identity, offsets), deadline)
+
+
+def _offset_after_refusal(owned: AssignedPartition) -> int:
+    """Return the only offset that needs no check. After a seek back, a lower one can pass a failed output too."""
+    return owned.rewind_offset if owned.committed is None else owned.committed.offset
 
 
 def _starts_of(partitions: Iterable[AssignedPartition]) -> CommitOffsets:

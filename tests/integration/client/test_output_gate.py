@@ -331,3 +331,16 @@ async def test_a_send_that_only_its_handler_waits_for_fails_only_the_attempt(cli
         handler, options = (in_thread, {"executor": pool}) if way == "thread" else (handle, {})
         dead = await run_until_all_committed(client, name, "group", handler, producer=client.producer(), **options)
     assert dead == [None]
+
+
+async def test_a_commit_after_a_seek_back_is_checked(client, name):
+    async with consumer_of(client, name, enable_auto_commit=False) as consumer:
+        for _ in range(RECORDS):
+            await consumer.getone()
+        await consumer.commit({flyq.TopicPartition(name, 0): RECORDS - 1})
+        consumer.seek(flyq.TopicPartition(name, 0), 0)
+        producer = client.producer()
+        for _ in range(REFUSED + 1):
+            await send(client, producer, await consumer.getone())
+        with pytest.raises(DeliveryFailed):
+            await consumer.commit()
