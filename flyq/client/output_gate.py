@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from flyq.client.callback_thread import wait_for_callbacks
 from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.producer.failures import Failure, FailureLog, delivery_failed, raise_failures
 from flyq.host.clock import boot_time
@@ -57,6 +58,9 @@ class OutputGate:
         failures = self.failures.unread()
         while failures and boot_time() < failures[0].failed_at + _READ_SECONDS:
             await asyncio.sleep(_RECHECK_SECONDS)
+            failures = [failure for failure in failures if failure.unread]
+        if failures:
+            await wait_for_callbacks(lambda: any(failure.unread for failure in failures))
             failures = [failure for failure in failures if failure.unread]
         self.refused = failures
         if not failures:

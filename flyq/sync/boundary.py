@@ -25,6 +25,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
 from typing import Any, Generic, TypeVar
 
+from flyq.client import callback_thread
 from flyq.client.events import log
 from flyq.host.clock import SystemClock
 from flyq.host.concurrency import threads
@@ -125,7 +126,9 @@ class Background:
 
     def serve(self) -> None:
         """Run the loop until it is stopped."""
+        callback_thread.by_process[self._pid] = self.callbacks
         self.loop.run_forever()
+        del callback_thread.by_process[self._pid]
         remaining = asyncio.all_tasks(self.loop)
         for task in remaining:
             task.cancel()
@@ -217,12 +220,17 @@ class Call(Generic[T]):
                 earlier.take_back()
             if not earlier.result:
                 offered.remove(earlier)
+        callbacks = self._background.callbacks
+        if is_from_callback := self._thread == callbacks.thread.ident:
+            callbacks.waits_for_client = True
         try:
             if not self._is_abandoned:
                 self.result.append(await self._function.pop()())  # dropped, so that it keeps no consumer alive
         except BaseException as error:
             self._error = error
             threads.forward_to_main_greenlet(error)
+        if is_from_callback:
+            callbacks.waits_for_client = False
         self._task = None
         if self._is_abandoned:
             self.take_back()

@@ -33,7 +33,10 @@ class Callbacks:
         self.pending: deque[None] = deque()
         self._reports: deque[None] = deque()
         self._queue: queue.SimpleQueue[tuple[Callable[[], object], list[deque[None]]] | None] = queue.SimpleQueue()
-        self._dropped = self._completed = 0
+        self._dropped = 0
+        self.completed = 0
+        self.waits_for_client = False
+        """Whether the thread is in a blocking call that the loop has begun. Only the loop sets this."""
         self._is_slow = False
         self._runner = asyncio.Runner(loop_factory=threads.new_event_loop)  # its loop is created on first use
         self.thread = threading.Thread(target=self._serve, args=(os.getpid(),), name="flyq-callbacks", daemon=True)
@@ -66,7 +69,7 @@ class Callbacks:
                 _report(error)
             for counter in item[1]:
                 counter.pop()
-            self._completed += 1
+            self.completed += 1
             item = None  # so that it keeps no producer alive
         if os.getpid() == pid:
             self._runner.close()
@@ -85,14 +88,14 @@ class Callbacks:
         waiter = Waiter()
         deadline = math.inf if seconds < 0 else boot_time() + seconds
         patience = max(patience, 1.0)
-        completed = self._completed
+        completed = self.completed
         self._queue.put((partial(self._reached, waiter), []))
         while True:
             remaining = max(0.0, deadline - boot_time())
             if waiter.wait(min(remaining, patience)):
                 return True
             completed_before = completed
-            completed = self._completed
+            completed = self.completed
             if completed == completed_before or boot_time() >= deadline:
                 return False
 

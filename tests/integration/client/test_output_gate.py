@@ -1,8 +1,10 @@
 """A group commits, and a queue accepts, nothing past an unread failure of its client's producers."""
 
 import asyncio
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from itertools import count
 
 import pytest
@@ -344,3 +346,39 @@ async def test_a_commit_after_a_seek_back_is_checked(client, name):
             await send(client, producer, await consumer.getone())
         with pytest.raises(DeliveryFailed):
             await consumer.commit()
+
+
+def copy_with_callbacks(broker, name, make_callback):
+    """Send four records that fail, each with a callback, and commit."""
+    with (
+        flyq.sync.connect(broker.bootstrap_servers) as blocking,
+        blocking.producer(linger_ms=60_000) as producer,
+        consumer_of(blocking, name, enable_auto_commit=False) as consumer,
+    ):
+        for _ in range(4):
+            producer.send("out", consumer.getone().value).add_done_callback(make_callback(consumer))
+        with flyq.sync.timeout(10):
+            consumer.commit()
+
+
+async def test_a_commit_waits_for_slow_callbacks(broker, client, name):
+    def read_slowly(delivery):
+        delivery.exception()
+        time.sleep(0.2)
+
+    await asyncio.to_thread(copy_with_callbacks, broker, name, lambda _: read_slowly)
+    assert await committed(client, name) == 4
+
+
+async def test_a_commit_in_a_callback_does_not_wait_for_later_callbacks(broker, name):
+    finished = []
+
+    def read_and_commit(consumer, delivery):
+        delivery.exception()
+        with suppress(flyq.FlyqError):  # the later failures are still unread
+            consumer.commit()
+        finished.append(delivery)
+
+    with suppress(DeliveryFailed):
+        await asyncio.to_thread(copy_with_callbacks, broker, name, lambda consumer: partial(read_and_commit, consumer))
+    assert len(finished) == 4
