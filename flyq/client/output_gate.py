@@ -24,6 +24,7 @@ _REMEDY = (
 )
 NOT_COMMITTED = "; the records since the last commit are not committed, and will be delivered again" + _REMEDY
 NOT_ACCEPTED = "; the jobs that finished meanwhile are not accepted, and will be delivered again" + _REMEDY
+NOT_FINISHED = "; the records in progress are not finished, and will be delivered again" + _REMEDY
 
 
 class OutputGate:
@@ -42,16 +43,16 @@ class OutputGate:
         self._producers = producers
         self._consequence = consequence
         self.refused: list[Failure] = []
-        producers.sinks.add(self.failures)
+        producers.add_sink(self.failures)
 
     @property
     def needs_check(self) -> bool:
         """Whether `check` could wait or refuse. Thread-safe, because a producer fails its records before it leaves."""
-        return bool(self._producers.flushes or self.failures.unread())
+        return bool(self._producers.watched_flushes() or self.failures.unread())
 
     async def check(self) -> DeliveryFailed | None:
         """Wait for the sends made so far, but not for later ones. Return an error if a failure is unread."""
-        if len(flushes := list(self._producers.flushes.values())) == 1:
+        if len(flushes := self._producers.watched_flushes()) == 1:
             await flushes[0]()
         elif flushes:
             await asyncio.gather(*(flush() for flush in flushes))

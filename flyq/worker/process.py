@@ -237,6 +237,8 @@ class WorkerProcess:
             try:
                 async with AsyncExitStack() as stack:
                     client = await stack.enter_async_context(await options.target.client(self._on_event))
+                    assert client._cluster is not None
+                    client._cluster.producers.watches_process = True  # handlers cannot use this client's producers
                     stack.enter_context(watching_logins(client, self._fail))
                     await self._create_topics(client)
                     settings = await self._settings(application, client, stack)

@@ -9,7 +9,7 @@ import pickle
 import socket
 import threading
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from contextvars import copy_context
 from datetime import datetime
 from functools import partial
@@ -17,6 +17,7 @@ from numbers import Integral
 from typing import Any, NamedTuple
 
 from flyq.client import tracing
+from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.coroutines import run_returned
 from flyq.client.events import log
 from flyq.client.handlers.call import Call, current_call
@@ -27,13 +28,15 @@ from flyq.client.handlers.failure import Failure, FailureLogger, assess
 from flyq.client.handlers.remote_producer import AsyncRemoteProducer, RemoteProducer, Request
 from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.signature import is_async
+from flyq.client.output_gate import NOT_FINISHED, OutputGate
 from flyq.client.producer.misuse import stop_current_run
 from flyq.client.records import ConsumerRecord
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer, RecordSerializer
 from flyq.client.tracing.attempts import AttemptSpans
+from flyq.host.concurrency.threads import new_event_loop
 from flyq.host.console.standard_streams import flush_standard_streams
-from flyq.model.errors import ClientForked, InvalidRecord, UsageError
+from flyq.model.errors import ClientForked, FlyqError, InvalidRecord, UsageError
 from flyq.records.builder import check_timestamp
 from flyq.records.message import Message
 
@@ -109,6 +112,9 @@ class ChildServer:
         self._log_failure = log_failure
         self._runner = runner
         self._is_retired = False
+        producers = ProducerRegistry()
+        producers.watches_process = True
+        self._gate = OutputGate(producers, NOT_FINISHED)
 
     def retire(self) -> None:
         """Have this process replaced after the call in progress."""
@@ -123,9 +129,19 @@ class ChildServer:
         while channel.is_intact and not self._is_retired:
             record, work = channel.receive_call()
             failure = self._logged(record, work) if isinstance(work, Failure) else self._process(record, work)
+            lost_output = None if isinstance(work, Failure) else self._check_output()
             flush_standard_streams()  # the next call may end with a kill
             portable = failure and failure._replace(error=None, log_scope=nullcontext)
-            channel.send(Finished(portable, channel.is_intact and not self._is_retired))
+            channel.send(Finished(portable, channel.is_intact and not self._is_retired, lost_output))
+
+    def _check_output(self) -> FlyqError | None:
+        """Wait for the sends of this process's own producers, which the parent's gate cannot see."""
+        if not self._gate.needs_check:
+            return None
+        if not self._channel.is_intact:  # the handler must not resume, so its event loop stays stopped
+            with closing(new_event_loop()) as loop:
+                return loop.run_until_complete(self._gate.check())
+        return self._runner.get_loop().run_until_complete(self._gate.check())
 
     def _process(self, record: ConsumerRecord, number: int) -> Failure | None:
         with self._spans.process(record, number):

@@ -14,6 +14,7 @@ import pickle
 from typing import Any, NamedTuple
 
 from flyq.client.handlers.failure import Failure
+from flyq.model.errors import FlyqError
 
 LENGTH_BYTES = 8
 
@@ -31,6 +32,8 @@ class Ready(NamedTuple):
 class Finished(NamedTuple):
     failure: Failure | None
     is_reusable: bool
+    lost_output: FlyqError | None = None
+    """The unread failures of the child's own producers, which end the run."""
 
 
 def frame(message: object) -> bytes:

@@ -157,6 +157,9 @@ class ChildPool:
             if not child.retired.is_set():
                 call.started = boot_time()
                 finished = await self._call_in(child, call)
+        if finished.lost_output is not None:
+            call.lose_output(finished.lost_output)
+            raise finished.lost_output
         if finished.failure is not None:
             raise Failed(finished.failure)
 

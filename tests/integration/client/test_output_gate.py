@@ -1,9 +1,11 @@
 """A group commits, and a queue accepts, nothing past an unread failure of its client's producers."""
 
 import asyncio
+import os
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
 
@@ -12,6 +14,7 @@ import pytest
 import flyq
 from flyq.errors import DeliveryFailed, KeyRequired, UnknownGroup
 from flyq.testing import FlyqBroker
+from tests.support.timeouts import HANG_SECONDS
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -382,3 +385,66 @@ async def test_a_commit_in_a_callback_does_not_wait_for_later_callbacks(broker, 
     with suppress(DeliveryFailed):
         await asyncio.to_thread(copy_with_callbacks, broker, name, lambda consumer: partial(read_and_commit, consumer))
     assert len(finished) == 4
+
+
+APPLICATION = """
+import contextlib, os, flyq
+
+CLIENT = flyq.sync.connect(os.environ["BROKERS"])
+PRODUCER = CLIENT.producer(linger_ms=60_000, raise_errors=os.environ["RAISES"] == "True")
+producers = []
+
+def plain(record):
+    PRODUCER.send("out", record.value, key=record.key)
+
+async def coroutine(record):
+    await producers[0].send("out", record.value, key=record.key)
+
+@contextlib.asynccontextmanager
+async def lifespan():
+    async with flyq.connect(os.environ["BROKERS"]) as client, client.producer(linger_ms=60_000) as producer:
+        producers.append(producer)
+        yield
+"""
+
+
+@asynccontextmanager
+async def worker_process(broker, name, directory, arguments, raises):
+    """`arguments` ends with the option that takes the topic."""
+    (directory / "application.py").write_text(APPLICATION)
+    command = ["-m", "flyq", "worker", *arguments.split(), name, "-g", name, "-b", broker.bootstrap_servers]
+    environment = os.environ | {"BROKERS": broker.bootstrap_servers, "RAISES": str(raises)}
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, *command, cwd=directory, env=environment, stderr=asyncio.subprocess.PIPE
+    )
+    try:
+        async with asyncio.timeout(HANG_SECONDS):
+            yield process
+    finally:
+        with suppress(ProcessLookupError):
+            process.terminate()
+        await process.communicate()
+
+
+@pytest.mark.parametrize("isolation", ["", "--isolate --concurrency 1"])
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "application:plain -t",
+        "application:plain --drop-failed --queue",
+        "application:coroutine --lifespan application:lifespan -t",
+    ],
+)
+async def test_a_worker_process_watches_the_producers_of_other_clients(
+    broker, client, name, tmp_path, arguments, isolation
+):
+    async with worker_process(broker, name, tmp_path, f"{isolation} {arguments}", raises=True) as process:
+        _, errors = await process.communicate()
+    assert process.returncode and b"will be delivered again" in errors, errors.decode()
+    assert await committed(client, name) <= REFUSED
+
+
+@pytest.mark.parametrize("isolation", ["", "--isolate --concurrency 1"])
+async def test_best_effort_does_not_stop_a_worker_process(broker, client, name, tmp_path, isolation):
+    async with worker_process(broker, name, tmp_path, f"{isolation} application:plain -t", raises=False):
+        await until_all_committed(client, name)
