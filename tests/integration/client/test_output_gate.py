@@ -27,6 +27,7 @@ _names = count()
 def broker():
     with FlyqBroker() as broker:
         broker.create_topic("out", configs={"cleanup.policy": "compact"})
+        broker.create_topic("out-dead")
         yield broker
 
 
@@ -448,3 +449,20 @@ async def test_a_worker_process_watches_the_producers_of_other_clients(
 async def test_best_effort_does_not_stop_a_worker_process(broker, client, name, tmp_path, isolation):
     async with worker_process(broker, name, tmp_path, f"{isolation} application:plain -t", raises=False):
         await until_all_committed(client, name)
+
+
+@pytest.mark.parametrize("uses_argument", [False, True])
+async def test_each_delivery_must_be_read_unless_the_argument_sent_it(client, name, uses_argument):
+    other = client.producer()
+
+    async def handle(record, producer):
+        sender = producer if uses_argument else other
+        for delivery in [await sender.send("out", record.value, key=record.key) for _ in range(2)]:
+            await delivery
+
+    if uses_argument:
+        assert await run_until_all_committed(client, name, "group", handle, producer=other) == [None]
+        return
+    async with asyncio.timeout(20), consumer_of(client, name) as consumer:
+        with pytest.raises(DeliveryFailed, match="of 1 record"):
+            await consumer.run(handle, producer=other, retry=flyq.Retry(1), dead_letter_topic="out-dead")
