@@ -258,6 +258,8 @@ class Inbox:
         self.handoff = None if writer.appender is None else _records.Handoff(self, Delivery, writer.appender)
         if not isinstance(writer, Writer) and not hasattr(self.handoff, "appender"):
             self.handoff = None  # an editable install's older accelerator cannot follow an abort
+        if self.handoff is not None:
+            writer.failures.watch(self.handoff)
         writer.sender.load_check_interval = _SEND_RATE_CHECK_SECONDS
         if isinstance(writer, Writer) and writer.settings.reports_failures:
             writer._cluster.producers.flushes[writer] = self.flush  # a commit must also wait for the queued records
@@ -285,6 +287,7 @@ class Inbox:
     def put(self, delivery: Delivery, *, if_fits: bool = True, claim: list[tuple[Waiter, bool]] | None = None) -> bool:
         """Append a record, and return whether it did. Raises `ClientClosed`."""
         key, entries, entry = _counter_key(), self._entries, (delivery,)
+        sending = self.writer.failures.note_send()
         while True:
             put_bytes = self._put_bytes.setdefault(key, 0)
             buffered = self.buffered_bytes if if_fits else 0
@@ -299,6 +302,7 @@ class Inbox:
                 delivery._claim = claim
                 entries += entry
                 break
+        self.writer.failures.note_sent(sending)
         if (period := self._idle_period) is not self._woken_period:
             self.background.call_soon(self.process)
             self._woken_period = period

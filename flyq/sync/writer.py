@@ -15,6 +15,7 @@ from typing import Any
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.final_flush import closing_producers
+from flyq.client.producer.origins import current_task
 from flyq.client.producer.results import SendResults
 from flyq.client.producer.timestamps import check_send_timestamp
 from flyq.client.records import RecordMetadata
@@ -109,7 +110,11 @@ class BlockingWriter:
 
         self._check_open()
         prepared = prepare(records)
-        return Call(self.background, send, "send_many()", explain).get()
+        period = self._inner.failures.note_send()
+        try:
+            return Call(self.background, send, "send_many()", explain).get()
+        finally:
+            self._inner.failures.note_sent(period)
 
     def room(self, size: int) -> None:
         async def wait() -> None:
@@ -122,9 +127,10 @@ class BlockingWriter:
             raise TimeoutError("room() timed out waiting for delivery callbacks")
 
     def flush(self, timeout_ms: int | None) -> None:
+        flush = self._inner.failures.begin_flush()
         self.wait_for_outcomes(timeout_ms)
         with failing_exit_if_uncaught():
-            self._inner.failures.raise_in_thread()
+            self._inner.failures.end_flush(flush, current_task())
 
     def wait_for_outcomes(self, timeout_ms: int | None) -> None:
         async def flush() -> bool:

@@ -10,7 +10,7 @@ from flyq.client.serialization import Record
 
 _D = TypeVar("_D")
 
-REFUSES_SECONDS: bool
+NOTES_SENDS: bool
 
 def encode_columns(
     run_starts: list[int],
@@ -33,7 +33,11 @@ class BufferingSender:
     send: Callable[..., Coroutine[Any, Any, Delivery]]
     def __init__(self, writer: TransactionalWriter, python_send: Callable[..., Any]) -> None: ...
 
-class Appender:
+class NotingSends:
+    note_send: Callable[[], object] | None
+    def forget_context(self) -> None: ...
+
+class Appender(NotingSends):
     now_ms: int | None
     def __init__(
         self, machine: Accumulator, topics: dict[str, TopicQueues], open_batch: Callable[[PartitionQueue], Batch]
@@ -53,7 +57,7 @@ class Appender:
         /,
     ) -> None: ...
 
-class Handoff(Generic[_D]):
+class Handoff(NotingSends, Generic[_D]):
     appender: Appender
     now_ms: int | None
     def __init__(self, inbox: object, delivery: type[_D], appender: Appender) -> None: ...

@@ -22,6 +22,7 @@ include "../../host/_slots.pxi"
 
 import inspect
 import sys
+import weakref
 
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.model import timestamps as timestamp_rules
@@ -34,6 +35,8 @@ cdef extern from *:
     #include <time.h>
     #define ALLOCATE(type) (((PyTypeObject *)(type))->tp_alloc((PyTypeObject *)(type), 0))
     #define SET_COROUTINE_FLAG(code) (((PyCodeObject *)(code))->co_flags |= CO_COROUTINE)
+    #define CURRENT_CONTEXT() (PyThreadState_Get()->context)
+    #define REFERENT(reference) (((PyWeakReference *)(reference))->wr_object)
     static inline int64_t wall_ms(void) {
         struct timespec now;
         timespec_get(&now, TIME_UTC);
@@ -42,6 +45,8 @@ cdef extern from *:
     """
     object ALLOCATE(object type)
     void SET_COROUTINE_FLAG(object code)
+    PyObject* CURRENT_CONTEXT()
+    PyObject* REFERENT(object reference)
     int64_t wall_ms()
     Py_ssize_t Py_REFCNT(object instance)
     int PyByteArray_Resize(object array, Py_ssize_t size) except -1
@@ -69,7 +74,7 @@ cdef Py_ssize_t PER_RECORD = builder.record_size(None, None, None)
 cdef Py_ssize_t MAX_HEADERS = MAX_HEADERS_PER_RECORD
 cdef int64_t LARGEST_TIMESTAMP = builder.LARGEST_TIMESTAMP
 cdef int64_t SECONDS_START = timestamp_rules.SECONDS_START, SECONDS_END = timestamp_rules.SECONDS_END
-REFUSES_SECONDS = True  # `Writer` recognizes a build from older source by its absence
+NOTES_SENDS = True  # `Writer` recognizes a build from older source by its absence
 
 
 # -- encoding -------------------------------------------------------------------------------------------------
@@ -435,8 +440,33 @@ cdef object next_turn(topic, queue, int64_t open_bytes, int64_t limit):
     return following
 
 
+cdef class NotingSends:
+    """See `failed_records.FastPath`. Each thread and task has its own context."""
+
+    cdef public object note_send
+    cdef object context  # a weak reference, or None
+
+    def forget_context(self):
+        self.context = None
+
+    @cython.final
+    cdef inline bint is_noted(self) noexcept:
+        return self.note_send is None or (self.context is not None and REFERENT(self.context) == CURRENT_CONTEXT())
+
+    @cython.final
+    cdef int note(self) except -1:
+        if CURRENT_CONTEXT() != NULL:  # set first, because a flush may forget it during the call
+            self.context = weakref.ref(<object>CURRENT_CONTEXT())
+        try:
+            self.note_send()
+        except BaseException:
+            self.context = None
+            raise
+        return 0
+
+
 @cython.final
-cdef class Appender:
+cdef class Appender(NotingSends):
     """`Accumulator.append` for the open `topics`. `open_batch(queue)` starts a batch.
 
     `send` accepts records only during the wall-clock millisecond `now_ms`, so the producer's Python code, with its
@@ -517,6 +547,8 @@ cdef class Appender:
         topic = self.topics.get(name) if isinstance(name, str) else None
         if topic is None or not check(&record, key, value, headers, timestamp):
             return None
+        if not self.is_noted():
+            self.note()
         batch = self.append_checked(topic, key, value, &record, timestamp, partition)
         return None if batch is None else self.delivery(batch)
 
@@ -822,7 +854,7 @@ if pthread_atfork(NULL, NULL, count_fork):  # unlike Python's hooks, this also r
 
 
 @cython.final
-cdef class Handoff:
+cdef class Handoff(NotingSends):
     """The per-record work of the synchronous `Inbox`. `now_ms` works as in `Appender`."""
 
     cdef public object now_ms
@@ -883,6 +915,8 @@ cdef class Handoff:
             timestamp = self.now_ms
         if not check(&record, key, value, headers, timestamp):
             return None
+        if not self.is_noted():
+            self.note()
         cdef int64_t size = record.size + EMPTY_SIZE
         cdef Block block = self.last_block()
         made = None if block is None else self.discarded_delivery(block)
@@ -895,7 +929,7 @@ cdef class Handoff:
         cdef int64_t put_bytes = <int64_t>self.put_bytes[0] + size
         if put_bytes - self.taken_bytes.number(self.inbox) > self.appender.buffer_memory - BUFFERED.number(self.appender.machine):
             return None
-        if self.closed.get(self.inbox) is not False:
+        if self.closed.get(self.inbox) is not False or not self.is_noted():
             return None
         if self.woken_period.get(self.inbox) is not self.idle_period.get(self.inbox):
             return None

@@ -1,31 +1,39 @@
 """One producer's failed records, and which of them a flush raises.
 
-The sender of a record is not known. A flush therefore raises each unread failure once to every thread or task that may
-have sent it: those that existed when a flush first raised it. Closing raises the failures that no call has raised.
+A flush raises an unread failure if its caller, or one that the caller descends from, sent before it and has not got it.
+While another such sender has not got it, that one may have sent for the caller. The flush then raises it too, unless
+the caller is known to have started later, or has got it. Closing raises the failures that no call has raised.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterable
-from typing import TypeAlias
-from weakref import WeakKeyDictionary
+from collections.abc import Callable
+from typing import Protocol
+from weakref import WeakKeyDictionary, ref
 
 from flyq.client.events import log
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.failures import Failure, FailureLog, delivery_failed, raise_failures
+from flyq.client.producer.origins import Caller, Flusher, Task, current_flusher, note_flushed, sending_origin
+from flyq.client.producer.send_periods import Relation, SendPeriod, SendPeriods
 from flyq.host.clock import boot_time
 
-Caller: TypeAlias = "asyncio.Task[object] | threading.Thread"
-
-_UNLISTED_SECONDS = 120.0
-"""A caller of unknown age gets the failures of this period."""
+_UNKNOWN_AGE_SECONDS = 120.0
+"""A flush for a request of unknown age gets the failures of this period."""
 
 
-def current_task() -> asyncio.Task[object] | None:
-    loop = asyncio._get_running_loop()
-    return None if loop is None else asyncio.current_task(loop)
+class FastPath(Protocol):
+    """Compiled code that calls `note_send` only if a send comes from another context than the last one."""
+
+    note_send: Callable[[], object] | None
+
+    def forget_context(self) -> None: ...
+
+
+def _is_recent(failure: Failure) -> bool:
+    return not failure.is_raised or failure.failed_at > boot_time() - _UNKNOWN_AGE_SECONDS
 
 
 class FailedRecords:
@@ -35,52 +43,133 @@ class FailedRecords:
         self._raise_errors = raise_errors
         self._on_failure = on_failure
         self._log = FailureLog()
-        self._flushed = 0
-        """The sequence of the latest failure that a flush has raised. A later thread or task starts from here."""
-        self._flushed_by: WeakKeyDictionary[Caller, int] = WeakKeyDictionary()
-        """The same for each caller."""
+        self._latest = 0
+        self._periods = SendPeriods()
+        self._fast_paths: list[FastPath] = []
+        self._loops: set[ref[asyncio.AbstractEventLoop]] = set()
+        self._has_new_sends = True
+        self._started_after: WeakKeyDictionary[Caller, int] = WeakKeyDictionary()
+        """For the threads and tasks that existed at a failure, the sequence of the last failure before their start."""
+        self._raised_to: WeakKeyDictionary[Caller, int] = WeakKeyDictionary()
+
+    def watch(self, fast_path: FastPath) -> None:
+        """Have a compiled path report its sends."""
+        if self._raise_errors:
+            fast_path.note_send = self.note_send
+            self._fast_paths.append(fast_path)
+
+    def note_send(self) -> SendPeriod | None:
+        """Call this in the sender's thread or task, before its record can fail."""
+        if not self._raise_errors:
+            return None
+        self._has_new_sends = True
+        task = None
+        if (loop := asyncio._get_running_loop()) is not None:
+            task = asyncio.current_task(loop)
+            if ref(loop) not in self._loops:
+                self._add_loop(loop)
+        return self._periods.extend(sending_origin(task), self._latest)
+
+    def note_sent(self, period: SendPeriod | None) -> None:
+        """Follow `note_send` if another thread's flush may have begun before the record was queued."""
+        if period is not None and period.flushes != self._periods.flushes:
+            self._periods.renew(period)
+
+    def _add_loop(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._latest:  # its tasks were not listed at the earlier failures
+            old = [failure.sequence for failure in self._log.unread() if not _is_recent(failure)]
+            for task in asyncio.all_tasks(loop):
+                self._started_after.setdefault(task, max(old, default=0))
+        self._loops.add(ref(loop, self._loops.discard))
+
+    def _forget_contexts(self) -> None:
+        for fast_path in self._fast_paths:
+            fast_path.forget_context()
 
     def add(self, batch: Batch) -> None:
         """Count the records of a failed batch."""
-        self._log.add(failure := Failure(batch))
+        failure = Failure(batch)
+        if self._raise_errors and self._has_new_sends:
+            self._has_new_sends = False
+            self._forget_contexts()
+            self._list_callers()
+        self._latest = failure.sequence
+        self._log.add(failure)
         if self._raise_errors:
             self._on_failure(failure)
+
+    def _list_callers(self) -> None:
+        callers: list[Caller] = [*threading.enumerate()]
+        for reference in self._loops.copy():
+            if (loop := reference()) is not None:
+                callers += asyncio.all_tasks(loop)
+        for caller in callers:
+            self._started_after.setdefault(caller, self._latest)
 
     @property
     def has_unread(self) -> bool:
         return self._raise_errors and bool(self._log.unread())
 
-    def raise_in_task(self, task: asyncio.Task[object] | None) -> None:
-        """End the flush of an asyncio producer, which `task` has called."""
-        self._raise_to(task or threading.current_thread(), asyncio.all_tasks, is_listed=task is not None)
+    def begin_flush(self) -> int:
+        """Return a number for `end_flush`."""
+        self._periods.flushes = flush = self._periods.flushes + 1
+        self._forget_contexts()
+        return flush
 
-    def raise_in_thread(self) -> None:
-        """End the flush of a synchronous producer."""
-        thread = threading.current_thread()
-        if (task := current_task()) is not None:  # its thread serves other tasks too
-            self._raise_to(task, threading.enumerate, is_listed=False)
-        elif thread.name.startswith("asyncio_"):  # each call of `asyncio.to_thread` may act for another task
-            self._raise_to(None, threading.enumerate, is_listed=False)
-        else:  # `threading` learns of a greenlet or a foreign thread only when it calls `current_thread`
-            self._raise_to(thread, threading.enumerate, is_listed=not isinstance(thread, threading._DummyThread))
-
-    def _raise_to(self, caller: Caller | None, list_callers: Callable[[], Iterable[Caller]], is_listed: bool) -> None:
-        flushed = self._flushed
-        if not self._raise_errors or not (unread := self._log.unread()):
+    def end_flush(self, flush: int, task: Task | None) -> None:
+        """Raise the failures for a flush that has waited. `task` has called it, or else the current thread."""
+        if not self._raise_errors:
             return
-        if caller is not None and caller in self._flushed_by:
-            failures = [each for each in unread if each.sequence > self._flushed_by[caller]]
-        else:
-            since = float("inf") if is_listed else boot_time() - _UNLISTED_SECONDS
-            failures = [each for each in unread if each.sequence > flushed or each.failed_at > since]
-        latest = unread[-1].sequence
-        if latest > flushed:
-            for other in list_callers():
-                self._flushed_by.setdefault(other, flushed)
-            self._flushed = latest
-        if caller is not None:
-            self._flushed_by[caller] = latest
+        unread = self._log.unread()
+        self._periods.end(flush, unread[-1].sequence if unread else 0)
+        failures = self._take(current_flusher(task), unread) if unread else []
+        note_flushed(task)
         raise_failures(failures)
+
+    def _take(self, flusher: Flusher, unread: list[Failure]) -> list[Failure]:
+        failures = set()
+        if flusher.own is not None:
+            failures.update(self._periods.take(flusher.own, Relation.SAME, unread))
+        relation = Relation.FLUSHING_CHILD if flusher.own is None else Relation.SENDING_CHILD
+        for origin in flusher.inherited:
+            failures.update(self._periods.take(origin, relation, unread))
+        parent = self._only_parent(flusher)
+        for failure in unread:
+            if self._may_concern(flusher, failure):
+                periods = self._periods.awaiting(failure)
+                # A pool's thread may have got the failure in another job than the one that sent the record.
+                has_delegated = flusher.own is None and self._is_new_to(flusher.caller, failure)
+                if not periods and failure.is_raised and not has_delegated:
+                    continue
+                if parent is None or self._is_new_to(parent, failure) or any(each.is_detached for each in periods):
+                    failures.add(failure)
+        for caller in (flusher.caller, parent):
+            if caller is not None:
+                self._raised_to[caller] = unread[-1].sequence
+        return list(failures)
+
+    def _only_parent(self, flusher: Flusher) -> Task | None:
+        """Return the task that a caller without sends flushes for, unless requests share it, like a server's."""
+        if flusher.own is not None or not flusher.inherited or flusher.inherited[0].has_children:
+            return None
+        return flusher.inherited[0].task
+
+    def _may_concern(self, flusher: Flusher, failure: Failure) -> bool:
+        """Whether the flush may be for a request that is older than the failure, and has not got it."""
+        caller = flusher.caller
+        is_recent = _is_recent(failure)
+        if flusher.own is None and flusher.is_pooled:
+            return is_recent or self._is_new_to(caller, failure)
+        # `threading` learns of a greenlet or a foreign thread only when it calls `current_thread`.
+        has_known_age = flusher.own is not None and not isinstance(caller, threading._DummyThread)
+        if is_recent and not has_known_age and caller not in self._raised_to:
+            return True
+        return self._is_new_to(caller, failure)
+
+    def _is_new_to(self, caller: Caller, failure: Failure) -> bool:
+        """Whether the caller existed at the failure, and has not got it."""
+        latest = self._latest  # read first, because `add` lists the callers before it changes this
+        return failure.sequence > (self._raised_to.get(caller) or self._started_after.get(caller, latest))
 
     @property
     def unraised(self) -> list[Failure]:

@@ -22,16 +22,17 @@ class Failure:
 
     Attributes:
         sequence: Orders the failures of the process by time.
+        first_sequence: Less than `sequence` if earlier failures were merged into this one.
         failed_at: The time on `boot_time`.
         is_raised: Whether a `DeliveryFailed` has reported the records. That does not make them read.
     """
 
-    __slots__ = ("_batch", "_merged", "_unread", "error", "failed_at", "is_raised", "sequence")
+    __slots__ = ("_batch", "_merged", "_unread", "error", "failed_at", "first_sequence", "is_raised", "sequence")
 
     def __init__(self, batch: Batch) -> None:
         assert batch.error is not None
         self.error: FlyqError = batch.error
-        self.sequence = next(_sequence)
+        self.first_sequence = self.sequence = next(_sequence)
         self.failed_at = boot_time()
         self.is_raised = False
         self._batch = ref(batch)
@@ -52,6 +53,7 @@ class Failure:
         """Return one failure for two final ones, with the first error and the position of the later one."""
         merged = Failure.__new__(Failure)
         merged.error = self.error
+        merged.first_sequence = min(self.first_sequence, later.first_sequence)
         merged.sequence = later.sequence
         merged.failed_at = later.failed_at
         merged.is_raised = later.is_raised

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from flyq.client.arguments import checked, to_ms
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.batch import Delivery
-from flyq.client.producer.failed_records import current_task
 from flyq.client.producer.final_flush import closing_producers
+from flyq.client.producer.origins import current_task
 from flyq.client.producer.results import RecordLocations, SendResults
 from flyq.client.producer.send_tracing import TRACING_API, SendTracing
 from flyq.client.producer.transaction import Transaction
@@ -113,6 +113,7 @@ class Producer(Generic[K, V]):
         """`Writer.append_many` for `records[part]`, or None if each record must go through `send`."""
         if self._appender is None or self._serializer is not None or not isinstance(self._writer, Writer):
             return None
+        self._writer.failures.note_send()
         return self._writer.append_many(topic, records[part], partition)
 
     def _report_calls_at_once(self) -> None:
@@ -316,6 +317,7 @@ class Producer(Generic[K, V]):
     def _send_many(
         self, topic: str, records: Sequence[Any], *, partition: int | None = None
     ) -> Coroutine[Any, Any, SendResults]:
+        self._writer.failures.note_send()
         if (trace := self._tracing.start()) is not None:
             return trace.watch(self._writer.send_many(topic, records, partition, trace.add_after(self._prepare, topic)))
         return self._writer.send_many(topic, records, partition, self._prepare)
@@ -344,10 +346,12 @@ class Producer(Generic[K, V]):
             DeliveryFailed: Records have failed, and the application has not read their errors. Each thread or task
                 that may have sent them gets this once.
         """
+        failures = self._writer.failures
+        flush = failures.begin_flush()
         await self._writer.flush(to_ms(timeout_ms))
-        if self._writer.failures.has_unread:
+        if failures.has_unread:
             await asyncio.sleep(0)  # the tasks that await these records read their errors first
-            self._writer.failures.raise_in_task(_calling_task.get())
+        failures.end_flush(flush, _calling_task.get())
 
     @checked
     async def aclose(self, timeout_ms: int | timedelta | None = None) -> None:

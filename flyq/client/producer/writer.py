@@ -108,11 +108,13 @@ class Writer:
         # so the Python path must renew `now_ms` every millisecond, and None disables the appender.
         # `send` has its own appender, which is also disabled while other callers wait for buffer space.
         self.send_appender: _records.Appender | None = None
-        if accelerator.ENABLED and not hasattr(_records, "REFUSES_SECONDS"):  # an editable install with newer source
+        if accelerator.ENABLED and not hasattr(_records, "NOTES_SENDS"):  # an editable install with newer source
             log.warning("the producer runs without the accelerator, which was built from older source; reinstall FlyQ")
         elif accelerator.ENABLED:
             self.appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
             self.send_appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
+            self.failures.watch(self.appender)
+            self.failures.watch(self.send_appender)
         if settings.reports_failures:
             cluster.producers.flushes[self] = self.flush
 
@@ -133,6 +135,7 @@ class Writer:
                 delivery = appender.send(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
+        self.failures.note_send()
         timestamp = self._wall_ms() if timestamp is None else check_send_timestamp(timestamp)
         try:
             queues = self._topics.get(topic)

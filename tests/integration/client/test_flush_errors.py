@@ -3,9 +3,10 @@
 import asyncio
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from functools import partial
+from queue import SimpleQueue
 
 import pytest
 
@@ -51,8 +52,23 @@ async def producer(api, fake, options):
 
 @asynccontextmanager
 async def one_thread():
-    with ThreadPoolExecutor(1) as pool:
-        yield partial(asyncio.get_running_loop().run_in_executor, pool)
+    """Not a pool's thread, whose flushes may be for different requests."""
+
+    def serve():
+        for future, function in iter(calls.get, None):
+            try:
+                future.set_result(function())
+            except Exception as error:
+                future.set_exception(error)
+
+    def run(function, *arguments):
+        calls.put((future := Future(), partial(function, *arguments)))
+        return asyncio.wrap_future(future)
+
+    calls = SimpleQueue()
+    threading.Thread(target=serve, daemon=True).start()
+    yield run
+    calls.put(None)
 
 
 @asynccontextmanager
@@ -289,7 +305,7 @@ async def test_closing_counts_the_records_that_a_defect_has_left_queued(producer
 @pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
 @SYNC_ONLY
 async def test_an_outdated_accelerator_is_not_used(producer, call, monkeypatch, caplog):
-    monkeypatch.delattr("flyq.client.producer._records.REFUSES_SECONDS")
+    monkeypatch.delattr("flyq.client.producer._records.NOTES_SENDS")
     await call(lambda: [producer.send(topic, b"v") for topic in ("t", "missing")])
     assert await failures(call(producer.flush)) == 1
     assert "reinstall FlyQ" in caplog.text
