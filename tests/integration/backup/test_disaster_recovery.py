@@ -197,6 +197,7 @@ async def test_each_cluster_expires_only_its_own_backups_by_its_own_retention(ol
     if released_format:
         manifest = decode_manifest((path / "manifest").read_bytes(), "")
         manifest.guest, manifest.lineages = 0, []
+        next(backup for backup in manifest.history if not backup.guest).pinned = True
         (path / "manifest").write_bytes(encode_manifest(manifest))
     for keep in 1, 2, None, None:
         await new.admin.create_backup(path, keep=keep)

@@ -210,7 +210,7 @@ async def test_export_without_a_cut_is_refused_once_transactions_are_in_use(sour
     await back_up(source, path)
     assert version(path) == b"1"
     await writer.write("one", b"open")
-    with pytest.raises(errors.UnsupportedVersion, match=r"uses transactions.*upgrade"):
+    with pytest.raises(errors.UnsupportedVersion, match=r"uses transactions, so the request needs a `cut`"):
         await writer.call(apis.EXPORT_RECORDS, request)
     with pytest.raises(errors.NotReady, match="has not applied the backup's metadata"):
         await writer.call(apis.EXPORT_RECORDS, b.ExportRecordsRequest(writer.topic_id, 0, cut=2**40))

@@ -322,7 +322,7 @@ def test_configurations_of_the_cluster(brokers: AdminBrokers, admin_json: Any, a
 
 
 def test_configurations_of_topics_by_pattern(brokers: AdminBrokers, admin_json: Any, admin: Admin) -> None:
-    assert admin("configs", "alter", "-r", "(orders|events)", "-c", "retention.ms=1h").code == 0
+    assert admin("configs", "alter", "-r", "(orders|events)", "-c", "retention.ms=1h", "--yes").code == 0
     rows = admin_json("configs", "describe", "-r", ".*", "--changed")["configs"]
     assert [(row["topic"], row["value"]) for row in rows] == [("events", "3600000"), ("orders", "3600000")]
     partly = admin("configs", "describe", "orders", "nosuch", "--changed", "--format", "json")
