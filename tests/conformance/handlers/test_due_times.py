@@ -31,7 +31,8 @@ def test_a_handler_gets_a_job_when_it_is_due(start, broker, path):
     with run.client.producer() as producer:
         producer.send(run.topic, run.value("tomorrow"), headers=run.client.not_before(run.topic, DAY))
         producer.send(run.topic, run.value("soon"), headers=(soon := flyq.not_before(0.4)))
-        producer.send(run.topic, run.value("expiring"), headers=flyq.not_before(DAY), timestamp=nearly_expired)
+        expiring = {"key": b"expiring", "headers": flyq.not_before(DAY), "timestamp": nearly_expired}
+        producer.send(run.topic, run.value("expiring"), **expiring)
         producer.send(run.topic, run.value("retry_tomorrow"), timestamp=nearly_expired)
     run.until(lambda: "soon" in run.outputs() and run.letters())
     run.until(lambda: f"delay_shortened: {run.topic}-0 offset 4 cannot" in run.log())
