@@ -13,13 +13,12 @@ with open(sys.argv[1], newline="") as file, flyq.sync.connect(**flyq.connection_
             producer.send(row.pop("topic"), row, key=row.pop("customer").encode() or None)
             for row in csv.DictReader(file)
         ]
-        producer.flush()
-    refused = 0
-    for delivery in deliveries:
-        try:
-            delivery.result()
-        except flyq.FlyqError:
-            refused += 1
+        refused = 0
+        for delivery in deliveries:
+            try:
+                delivery.result()
+            except flyq.FlyqError:
+                refused += 1
 
 print(f"{len(deliveries) - refused} loaded, {refused} refused")
 sys.exit(3 if refused else 0)

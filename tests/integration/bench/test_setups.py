@@ -1,6 +1,7 @@
 """The benchmarks' disks, core placement and fixed rates, and the comparison of two versions. No test checks a speed."""
 
 import os
+import shutil
 import subprocess
 import sys
 
@@ -14,6 +15,7 @@ from bench.machine import describe_machine
 from bench.options import Options
 from bench.process import one_core_each
 from bench.systems.programs import Unavailable
+from tests.support.programs import debian
 from tests.support.storage.loop_disk import require_privileges
 
 pytestmark = pytest.mark.slow
@@ -47,8 +49,11 @@ def test_a_file_system_is_mounted_only_with_permission(tmp_path, monkeypatch, ca
 
 
 @pytest.mark.privileged
-@pytest.mark.parametrize("kind", [disks.EXT4, disks.XFS])
-def test_a_file_system_is_removed_after_a_failed_run(tmp_path, kind):
+@pytest.mark.parametrize(("kind", "package"), [(disks.EXT4, "e2fsprogs"), (disks.XFS, "xfsprogs")])
+def test_a_file_system_is_removed_after_a_failed_run(tmp_path, kind, package):
+    require_privileges()
+    if shutil.which(f"mkfs.{kind}") is None:
+        debian.install(package)
     require_privileges(f"mkfs.{kind}", "losetup")
     with pytest.raises(ZeroDivisionError), disks.on_disk(kind, Options(tmp_path)) as options:
         assert os.path.ismount(options.directory)
