@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from pathlib import PurePath
 
 from flyq.app.config import Override
 from flyq.app.image.kafka_variables import Variable
@@ -85,7 +84,8 @@ def check_data_directory(path: str) -> list[str]:
 
 def _is_on_a_mount(path: str) -> bool:
     """The container's root does not count."""
-    return any(machine.is_mount(str(directory)) for directory in (path, *PurePath(path).parents[:-1]))
+    parent = os.path.dirname(path)
+    return parent != path and (machine.is_mount(path) or _is_on_a_mount(parent))
 
 
 def _volumes() -> list[str]:

@@ -62,7 +62,11 @@ async def test_a_throttled_reader_commits_and_writes(client, end) -> None:
 async def test_a_throttled_writer_reads_and_commits(broker, client, acks) -> None:
     await client.admin.alter_quota("default", {WRITES: KIB})
     output = flyq.TopicPartition("out", 0)
-    async with asyncio.timeout(25), flyq.connect(broker.address) as own, own.producer(acks=acks) as producer:
+    async with (
+        asyncio.timeout(25),
+        flyq.connect(broker.address) as own,
+        own.producer(acks=acks, raise_errors=False) as producer,  # otherwise a commit waits for its sends
+    ):
         await producer.send_and_wait("out", LARGE, partition=0)
         for _ in range(30):
             await producer.send("out", LARGE, partition=0)

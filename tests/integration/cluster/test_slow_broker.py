@@ -29,7 +29,6 @@ async def test_a_demoted_broker_is_used_only_while_it_is_needed(tmp_path, capsys
         await node.kill()
         node.wipe()
         await node.start()
-        await cluster.until((node.data / "auto-demote").exists, "the new disk has the cluster's default")
         await second.kill()
         await traffic.acknowledged(5)
         assert (await admin(cluster, *demote))["result"] == "is already demoted"

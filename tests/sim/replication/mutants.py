@@ -120,7 +120,7 @@ def f5_unclean_recovery_is_ignored() -> Patches:
 @mutant
 def f11_leader_policy_is_ignored() -> Patches:
     """F11: a follower flushes by its own broker's policy."""
-    yield Replica, "_follow_flush_policy", lambda self, sender, push, now: None
+    yield Replica, "_follow_flush_policy", lambda self, sender, push, policy, now: None
 
 
 @mutant

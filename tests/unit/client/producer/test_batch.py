@@ -17,6 +17,7 @@ def test_a_failed_delivery_is_not_kept_by_its_error() -> None:
 
     def fail() -> None:
         batch = Batch("t", 0, 0.0, 0.0)
+        batch.add(None, b"v", b"", 0, False)
         delivery = Delivery(batch, 0)
         batch.finish(-1, UnknownTopic("gone", {"topic": "t"}))
         for _ in range(2):
