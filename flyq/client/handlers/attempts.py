@@ -31,7 +31,7 @@ from flyq.client.handlers.window import Window
 from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
-from flyq.model.dead_letters import REPLAY_HEADER, skips_replay
+from flyq.model.dead_letters import skips_replay
 from flyq.model.errors import FlyqError
 
 CLEANUP_SECONDS = 5.0
@@ -146,11 +146,8 @@ class Attempts:
         producer = self._tracked_producer
         try:
             while True:
-                for name, _ in call.record.headers:
-                    if name == REPLAY_HEADER:
-                        if self.is_for_other_groups(call.record):
-                            return None
-                        break
+                if call.record.headers and self.is_for_other_groups(call.record):
+                    return None
                 if self.hung and self.is_hung(call.record):
                     return self._timeout(call, _NOT_CALLED)._replace(was_skipped=True)
                 if producer is not None:
