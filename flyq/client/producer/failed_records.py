@@ -44,6 +44,8 @@ class FailedRecords:
         self._on_failure = on_failure
         self._log = FailureLog()
         self._latest = 0
+        self._flushes_at_latest = 0
+        """The number of flushes that began before the latest failure."""
         self._periods = SendPeriods()
         self._fast_paths: list[FastPath] = []
         self._loops: set[ref[asyncio.AbstractEventLoop]] = set()
@@ -93,6 +95,7 @@ class FailedRecords:
             self._has_new_sends = False
             self._forget_contexts()
             self._list_callers()
+        self._flushes_at_latest = self._periods.flushes
         self._latest = failure.sequence
         self._log.add(failure)
         if self._raise_errors:
@@ -123,6 +126,8 @@ class FailedRecords:
         unread = self._log.unread()
         self._periods.end(flush, unread[-1].sequence if unread else 0)
         failures = self._take(current_flusher(task), unread) if unread else []
+        if not failures and unread and unread[-1].sequence == self._latest and flush <= self._flushes_at_latest:
+            failures = unread[-1:]  # it failed while this flush waited, even if a concurrent one has raised it
         note_flushed(task)
         raise_failures(failures)
 
