@@ -52,4 +52,5 @@ async def test_an_upgraded_cluster_demotes_a_slow_broker(release, tmp_path):
 
             await cluster.until(is_demoted, "it is demoted", 120)
             slow.inject_disk_fault()
+            await (await cluster.client()).admin.demote_broker(slow.node_id, cancel=True)
             await traffic.verify()

@@ -27,7 +27,7 @@ def current_task() -> Task | None:
 
 
 class Origin:
-    """A thread or task that has sent a record. It lives as long as a context has it.
+    """A thread or task that sends records. It lives as long as a context has it.
 
     Attributes:
         is_detached: Whether it is a thread that inherited none, and so may send for anyone.
@@ -47,7 +47,6 @@ class Origin:
         self.has_sent = False
         if parent is not None:
             self._ancestors = (parent.key, *parent._ancestors[:_MAX_ANCESTORS])
-            parent.has_children = True
 
     @property
     def ancestors(self) -> tuple[Origin, ...]:
@@ -57,6 +56,11 @@ class Origin:
     @property
     def task(self) -> Task | None:
         return None if self._task is None else self._task()
+
+    def note_send(self) -> None:
+        self.has_sent = True
+        if self._ancestors and (parent := self._ancestors[0]()) is not None:
+            parent.has_children = True
 
     def belongs_to(self, task: Task | None) -> bool:
         """Whether this is the origin of `task` or, without one, of the current thread."""
@@ -68,13 +72,20 @@ class Origin:
 _context_origin: ContextVar[Origin | None] = ContextVar("flyq_origin", default=None)
 
 
-def sending_origin(task: Task | None) -> Origin:
-    """Return the origin of a record that the current task or, without one, the current thread sends."""
+def own_origin(task: Task | None) -> Origin:
+    """Return the origin of the current task or, without one, the current thread. The first call changes the context."""
     origin = _context_origin.get()
     if origin is None or not origin.belongs_to(task):
         origin = Origin(task, origin)
         _context_origin.set(origin)
-    origin.has_sent = True
+    return origin
+
+
+def sending_origin(task: Task | None) -> Origin:
+    """Like `own_origin`, for a record that the caller sends."""
+    origin = own_origin(task)
+    if not origin.has_sent:
+        origin.note_send()
     return origin
 
 

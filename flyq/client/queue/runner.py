@@ -22,6 +22,7 @@ from flyq.client.handlers.outages import JobOutages
 from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun, log_failure
 from flyq.client.handlers.settings import RunSettings
+from flyq.client.producer.origins import own_origin
 from flyq.client.queue.due_times import wall_ms
 from flyq.client.queue.locked_jobs import PREFETCH_SECONDS, LockedJob
 from flyq.client.queue.postponements import Postponements
@@ -149,6 +150,7 @@ class JobRunner(HandlerRun):
             self._pass_deadline = job.since + PASS_SECONDS
             self._loop.call_soon(self._end_pass)
         deadline = self._pass_deadline
+        own_origin(call.task)  # otherwise the first send would change the context, and end the series
         context = copy_context()
         try:
             while (failure := await self.attempts.make(call)) is None and self._may_continue(call, deadline, context):
