@@ -247,7 +247,6 @@ class Consumer(Generic[K, V]):
         exactly_once: Producer[Any, Any] | None = None,
         producer: Producer[Any, Any] | None = None,
         context_scope: Literal["call", "thread", "shared"] = "call",
-        confirm: Literal["attempt", "commit"] = "attempt",
         batch_size: int | None = None,
         batch_wait_ms: int | timedelta = 0,
         rate_limit: str | None = None,

@@ -107,7 +107,6 @@ def _check_settings(expected: str) -> None:
 def _refuse_producer_options(options: WorkerOptions) -> None:
     for option, is_given in (
         ("--transactional-id", options.transactional_id is not None),
-        ("--confirm commit", options.confirm == "commit"),
         ("--output-key-codec", options.output_key_codec is not None),
         ("--output-value-codec", options.output_value_codec is not None),
     ):

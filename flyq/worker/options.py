@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from flyq.client.handler_batches import Batching
 from flyq.client.handlers.contexts import ContextScope
 from flyq.client.handlers.rate_limit import Rate
-from flyq.client.handlers.settings import Confirm
 from flyq.client.options import AutoOffsetReset, NewTopic, Ordering
 from flyq.client.retry import Retry
 from flyq.program.logs import configure_logging
@@ -56,7 +55,6 @@ class WorkerOptions(NamedTuple):
     launch: Launch | None = None
     context_scope: ContextScope = "call"
     max_outage_ms: int | None = None
-    confirm: Confirm = "attempt"
     output_key_codec: str | None = None
     output_value_codec: str | None = None
     lifespan: str | None = None

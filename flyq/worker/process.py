@@ -290,7 +290,6 @@ class WorkerProcess:
             supervision=Supervision(self._meter.observe if self._measured else None, self._pool, on_dead_letter),
             time_limit=TimeLimit(options.handler_timeout_ms / 1000, "--handler-timeout"),
             context_scope=options.context_scope,
-            confirm=options.confirm,
             rate=options.rate,
             batching=options.batching,
         )

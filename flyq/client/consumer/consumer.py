@@ -707,7 +707,6 @@ class Consumer(Generic[K, V]):
         exactly_once: Producer[Any, Any] | None = None,
         producer: Producer[Any, Any] | None = None,
         context_scope: Literal["call", "thread", "shared"] = "call",
-        confirm: Literal["attempt", "commit"] = "attempt",
         batch_size: int | None = None,
         batch_wait_ms: int | timedelta = 0,
         rate_limit: str | None = None,
@@ -740,12 +739,10 @@ class Consumer(Generic[K, V]):
             context_scope: With `"call"`, each call has a copy of the caller's context variables. With `"thread"`, each
                 thread of the pool inherits none, and keeps its own from call to call. `"shared"` is like `"call"`, but
                 all calls use the caller's Flask context.
-            confirm: With `"commit"`, commits wait for the sends through `producer`, and attempts do not. That is faster
-                if keys repeat, but a failed delivery ends the run instead of being retried or dead-lettered.
             batch_size: Call the handler with a list of up to this many records of one partition, in order. A partition
                 has one call at a time, whatever `ordering` is, and the other arguments apply to a list as to a record.
                 After its last attempt, its records are handled in lists of one, and only those become dead letters.
-                It counts records, not bytes as for a producer, and cannot be used with `confirm="commit"`.
+                It counts records, not bytes as for a producer.
             batch_wait_ms: How long the first record of a list that is not full waits for more.
             rate_limit: The most calls per second, minute or hour, such as `"5/s"`, `"100/m"` or `"1000/h"`, including
                 retries. The calls are evenly spaced.
@@ -753,7 +750,6 @@ class Consumer(Generic[K, V]):
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
                 Also raised if handlers that exceeded `max_poll_interval_ms` still run and prevent progress.
-            DeliveryFailed: With `confirm="commit"`: a send failed. The consumer is back at its last commit.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             InvalidConfig: The dead-letter topic is compacted.
             UsageError: An argument is invalid, or `run` is already active.
@@ -774,7 +770,6 @@ class Consumer(Generic[K, V]):
             shutdown_timeout_ms=shutdown_timeout_ms,
             producer=producer,
             context_scope=context_scope,
-            confirm=confirm,
             batch_size=batch_size,
             batch_wait_ms=batch_wait_ms,
             rate_limit=rate_limit,

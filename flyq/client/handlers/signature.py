@@ -28,23 +28,10 @@ def checked_handler(handler: Callable[..., Any] | None, settings: RunSettings) -
         raise UsageError(f"context_scope must be 'call', 'thread' or 'shared', not {settings.context_scope!r}")
     if settings.context_scope == "thread" and settings.executor is None:
         raise UsageError("the context scope 'thread' needs a plain function that runs in threads or in an executor")
-    if settings.confirm != "attempt":
-        _check_confirm(settings)
     if settings.producer is not None:
         _check_producer(settings)
     check_parameters("the handler", handler, takes_producer=settings.producer is not None)
     return checked
-
-
-def _check_confirm(settings: RunSettings) -> None:
-    if settings.confirm != "commit":
-        raise UsageError(f"confirm must be 'attempt' or 'commit', not {settings.confirm!r}")
-    if settings.exactly_once is not None:
-        raise UsageError("confirm='commit' cannot be used with exactly_once, whose transactions confirm the sends")
-    if settings.batching is not None:
-        raise UsageError("confirm='commit' cannot be used with batch_size: a list waits only once for its sends")
-    if settings.producer is None:
-        raise UsageError("confirm='commit' needs producer=, because it confirms only the sends of that argument")
 
 
 def _check_producer(settings: RunSettings) -> None:

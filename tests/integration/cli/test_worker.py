@@ -120,16 +120,6 @@ def test_a_failed_delivery_fails_the_handler_call(flyq, worker, topic):
     assert stop(process)[0] == 0
 
 
-@pytest.mark.parametrize("options", [(), ("--isolate", "--concurrency=1")], ids=["coroutine", "child"])
-def test_a_failed_delivery_stops_a_worker_that_confirms_at_the_commit(flyq, worker, topic, options):
-    flyq("admin", "topics", "create", f"{topic}.out", "-p", 1)
-    flyq("produce", topic, "-k", "k", "send", "good")
-    process = worker("jobs:misroute", "--confirm=commit", f"--dead-letter-topic={topic}.out", *options)
-    wait_for_log(process, "a handler's send failed")
-    assert process.wait(START_SECONDS) == 1
-    assert read_line(worker("jobs:show").stdout) == b"b'send'\n"
-
-
 def test_it_waits_for_the_broker_and_handles_earlier_records(flyq, spawn, worker, topic):
     broker, port = free_ports(2)
     at = ("-b", f"127.0.0.1:{broker}")
@@ -429,12 +419,6 @@ def test_a_missing_topic_is_an_error(worker):
         ("jobs:show -t t --backoff soon", "--backoff: 'soon' is not a duration"),
         ("jobs:show -t t --dead-letter-topic t", "would repeat forever"),
         ("jobs:show -t t --transactional-id x", "handle(record, producer)"),
-        ("jobs:show -t t --confirm commit", "--confirm commit needs a handler of the form"),
-        ("jobs:forward -q t --drop-failed --confirm commit", "cannot be used with --queue"),
-        (
-            "jobs:forward -t t --transactional-id x --confirm commit",
-            "cannot be used with --queue or --transactional-id",
-        ),
     ],
 )
 def test_mistakes_are_refused_before_any_record_is_read(flyq, tmp_path, monkeypatch, arguments, message):

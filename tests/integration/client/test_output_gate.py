@@ -105,14 +105,14 @@ async def test_a_loop_raises(client, name, copy):
 
 
 @HIDING
-@pytest.mark.parametrize("mode", ["attempt", "commit", "exactly_once"])
+@pytest.mark.parametrize("mode", ["attempt", "exactly_once"])
 async def test_a_run_raises(client, name, copy, mode):
     other = client.producer()
     if mode == "exactly_once":
         options = {"exactly_once": await client.producer(transactional_id=name).__aenter__()}
         options["producer"] = options["exactly_once"]
     else:
-        options = {"confirm": mode, "producer": client.producer()}
+        options = {"producer": client.producer()}
 
     async def handle(record, producer):
         await copy(client, other, record)

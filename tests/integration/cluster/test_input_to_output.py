@@ -180,8 +180,8 @@ WAYS = {
     ways.produce: (UP, PAST_REQUEST_TIMEOUT, failover),
     ways.consume: (DOWN, PAST_REQUEST_TIMEOUT, defaults),
     ways.group_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
-    ways.confirm_at_commit: (UP, PAST_CLOSE_TIMEOUT, defaults),
-    ways.confirm_at_commit_sync: (UP, PAST_CLOSE_TIMEOUT, None),
+    ways.threaded_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
+    ways.sync_run: (UP, PAST_CLOSE_TIMEOUT, None),
     ways.queue_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.transactional_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
     ways.batch_worker: (UP, PAST_CLOSE_TIMEOUT, defaults),
@@ -195,8 +195,8 @@ WAYS = {
 }
 AT_LEAST_ONCE = (
     ways.group_worker,
-    ways.confirm_at_commit,
-    ways.confirm_at_commit_sync,
+    ways.threaded_worker,
+    ways.sync_run,
     ways.batch_worker,
     ways.waiting_batch_worker,
     ways.queue_worker,
@@ -232,7 +232,7 @@ def copy(records, producer):
 mode, name = sys.argv[1:]
 with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"], client_id="copier") as client:
     producer = client.producer(transactional_id=name if mode == "exactly_once" else None)
-    options = {"exactly_once": producer} if mode == "exactly_once" else {"confirm": mode}
+    options = {"exactly_once": producer} if mode == "exactly_once" else {}
     options |= {"producer": producer, "retry": flyq.Retry(2, "10ms"), "dead_letter_topic": "dead"}
     group = {"group_id": "g", "auto_commit_interval_ms": 500}
     with client.consumer("in", **group) as consumer:

@@ -1,4 +1,4 @@
-"""A run with `confirm="commit"` is killed, as is the broker of its output. No commit covers a missing record."""
+"""A run whose handler sends is killed, as is the broker of its output. No commit covers a missing record."""
 
 import asyncio
 import sys
@@ -22,7 +22,7 @@ async def main():
     async with flyq.connect(sys.argv[1]) as source, flyq.connect(sys.argv[2]) as target, target.producer() as producer:
         options = {"group_id": "g", "auto_offset_reset": "earliest", "auto_commit_interval_ms": 10}
         async with source.consumer(partitions=[flyq.TopicPartition("in", 0)], **options) as consumer:
-            await consumer.run(copy, producer=producer, confirm="commit")
+            await consumer.run(copy, producer=producer)
 asyncio.run(main())
 """
 

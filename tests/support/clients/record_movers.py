@@ -43,12 +43,12 @@ async def copy_batch(records, producer):
     for record in records:
         await copy(record, producer)
 """
-_CONFIRM_AT_COMMIT = f"""
+_SYNC_RUN = f"""
 import os, flyq
 {_HANDLERS}
 with flyq.sync.connect(os.environ["FLYQ_BOOTSTRAP_SERVERS"]) as client, client.producer() as producer:
     with client.consumer("in", group_id="copiers") as consumer:
-        consumer.run(copy_in_thread, producer=producer, confirm="commit")
+        consumer.run(copy_in_thread, producer=producer)
 """
 PARTITIONS = 4
 
@@ -114,14 +114,14 @@ async def group_worker(site):
     return await _work(site, "handlers:copy -t in")
 
 
-async def confirm_at_commit(site):
-    return await _work(site, "handlers:copy -t in --confirm commit")
+async def threaded_worker(site):
+    return await _work(site, "handlers:copy_in_thread -t in")
 
 
-async def confirm_at_commit_sync(site):
+async def sync_run(site):
     await _create(site.client, "in", site.records)
     await _create(site.client, "out")
-    await site.run("-c", _CONFIRM_AT_COMMIT, is_service=True)
+    await site.run("-c", _SYNC_RUN, is_service=True)
     return await site.stored()
 
 

@@ -62,13 +62,12 @@ def test_a_lifespan_is_advised_only_if_it_would_supply_the_missing_argument(hand
     ("given", "option"),
     [
         ({"transactional_id": "id"}, "--transactional-id"),
-        ({"confirm": "commit"}, "--confirm commit"),
         ({"output_key_codec": "json"}, "--output-key-codec"),
         ({"output_value_codec": "json"}, "--output-value-codec"),
     ],
 )
 def test_an_option_for_output_needs_a_handler_with_a_producer(given, option):
-    defaults = {"transactional_id": None, "confirm": "attempt", "output_key_codec": None, "output_value_codec": None}
+    defaults = {"transactional_id": None, "output_key_codec": None, "output_value_codec": None}
     _refuse_producer_options(SimpleNamespace(**defaults))
     with pytest.raises(UsageError, match=f"{option} needs"):
         _refuse_producer_options(SimpleNamespace(**defaults | given))
