@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import weakref
 from asyncio import _get_running_loop
 from collections.abc import Sequence
@@ -14,6 +15,7 @@ from flyq.client.producer.producer import NOT_TRANSACTIONAL
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.producer.results import SendResults
 from flyq.client.producer.send_tracing import SendTracing
+from flyq.client.producer.timeout_fence import TimeoutFence
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import RecordSerializer, as_sequence
 from flyq.client.settings import ClientSettings, ProducerSettings
@@ -64,6 +66,12 @@ class Producer(Generic[K, V]):
         # The inbox's compiled fast path, for records that need no transaction or span.
         self._handoff: _records.Handoff[Delivery] | None = None
         self._closed = False
+        self._fences: dict[int, TimeoutFence] = {}
+
+    @property
+    def _timeout_fence(self) -> TimeoutFence:
+        """This process's fence, which needs no connection. The runs that hold a parent's fence are not in the child."""
+        return self._fences.get(os.getpid()) or self._fences.setdefault(os.getpid(), TimeoutFence())
 
     @property
     def _own_writer(self) -> BlockingWriter | None:
@@ -105,6 +113,7 @@ class Producer(Generic[K, V]):
             inbox = Inbox(connection.background, inner._writer)
             connection.add_inbox(inbox)
             if self._settings.transactional_id is None:
+                inner._writer.sender.use_fence(self._timeout_fence)
                 writer, self._handoff = BlockingWriter(connection, inbox), inbox.handoff
             else:
                 writer = BlockingTransactionalWriter(connection, inbox, self._transaction_serializer, inner)

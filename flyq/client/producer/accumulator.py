@@ -28,6 +28,7 @@ from flyq.client.producer.sequences import (
     looks_like_retry,
     resolve_uncertainty,
 )
+from flyq.client.producer.timeout_fence import TimeoutFence, fenced_error
 from flyq.client.retry import Backoff
 from flyq.model.errors import (
     BufferFull,
@@ -80,7 +81,7 @@ class Accumulator:
     __slots__ = (
         "_active", "_backoff", "_batch_size", "_delivery_timeout", "_expire_at", "_expires_on_stall", "_finished_bytes",
         "_linger", "_loop", "_max_request", "adaptive", "appended", "buffer_memory", "buffered", "codec", "explain",
-        "progress_at", "queue_for_compression", "recreated", "sequencer", "wake_at",
+        "fence", "progress_at", "queue_for_compression", "recreated", "sequencer", "wake_at",
     )  # fmt: skip
 
     def __init__(
@@ -116,6 +117,7 @@ class Accumulator:
         self.queue_for_compression: Callable[[Batch], None] | None = None
         # Adds the cause to a timeout's message. The `Sender` replaces it with one that knows the connections.
         self.explain: Callable[[str, FlyqError | None], str] = _with_last_error
+        self.fence = TimeoutFence()
         self._loop = asyncio._get_running_loop()
         self._active: dict[PartitionQueue, None] = {}  # queues with batches waiting or in flight
         self.recreated: dict[TopicQueues, None] = {}  # recreated topics whose records `reroute` must move
@@ -229,6 +231,8 @@ class Accumulator:
         queue.batches.append(batch)
         queue.open = batch
         self._active[queue] = None
+        if self.fence.fenced and self._is_fenced(queue):
+            self.fence.enforce_soon()
         return batch
 
     def check(self, topic: TopicQueues, key: bytes | None, value: bytes | None, headers: HeadersLike | None) -> int:
@@ -300,9 +304,12 @@ class Accumulator:
         ]
 
     def _can_send(self, queue: PartitionQueue) -> bool:
-        if queue.topic.old_queues or queue.batches[0].compressing:
+        if queue.topic.old_queues or queue.batches[0].compressing or (self.fence.fenced and self._is_fenced(queue)):
             return False
         return self.sequencer is None or not self.sequencer.blocked(queue)
+
+    def _is_fenced(self, queue: PartitionQueue) -> bool:
+        return self.fence.covers(queue.topic.name, queue.partition)
 
     def next_wakeup(self) -> float:
         """Return when `ready` or `expire` may next have work, or infinity if no batch is pending."""
@@ -542,29 +549,41 @@ class Accumulator:
         if now < self._expire_at:
             return expired
         for queue in list(self._active):
-            if self._expires_on_stall and not self._is_stalled(queue, now):
-                continue
-            for batch in queue.in_flight:
-                if not batch.done and batch.deadline <= now:
-                    batch.unknown += 1
-                    self._finish(batch, -1, self._timeout_error(queue, batch))
-                    expired.append(batch)
-            dropped: list[Batch] = []
-            while queue.batches and queue.batches[0].deadline <= now:
-                batch = queue.batches.popleft()
-                if batch is queue.open:
-                    queue.close_batch()
-                self._finish(batch, -1, self._timeout_error(queue, batch))
-                dropped.append(batch)
-            expired += [*dropped, *self._repair_sequences(queue, dropped)]
-            if not queue.batches and not queue.in_flight and queue.retry_at < _NEVER:
-                queue.attempts = 0  # the next record must not inherit the backoff of the expired ones
-                queue.retry_at = 0.0
-            self._deactivate_if_empty(queue)
+            if not self._expires_on_stall or self._is_stalled(queue, now):
+                expired += self._give_up(queue, now, self._timeout_error)
         self._expire_at = min((batch.deadline for batch in self.unfinished()), default=_NEVER)
         if self._expires_on_stall and self._expire_at <= now:
             self._expire_at = now + self._delivery_timeout / _STALL_CHECKS_PER_TIMEOUT
         return expired
+
+    def fail_fenced(self) -> list[Batch]:
+        """Fail and return the batches of the partitions that `fence` covers.
+
+        A batch in flight shares its request with the one that timed out, so the broker stores both or neither.
+        """
+        fenced = [queue for queue in self._active if self._is_fenced(queue)]
+        return [batch for queue in fenced for batch in self._give_up(queue, _NEVER, _fenced_error)]
+
+    def _give_up(
+        self, queue: PartitionQueue, deadline: float, error_of: Callable[[PartitionQueue, Batch], FlyqError]
+    ) -> list[Batch]:
+        """Fail and return the queue's batches that are due by `deadline`, and those that must fail as a result."""
+        in_flight = [batch for batch in queue.in_flight if not batch.done and batch.deadline <= deadline]
+        for batch in in_flight:
+            batch.unknown += 1
+        dropped: list[Batch] = []
+        while queue.batches and queue.batches[0].deadline <= deadline:
+            dropped.append(queue.batches.popleft())
+            if dropped[-1] is queue.open:
+                queue.close_batch()
+        for batch in (*in_flight, *dropped):  # only now, because a delivery callback may add batches
+            self._finish(batch, -1, error_of(queue, batch))
+        failed = [*in_flight, *dropped, *self._repair_sequences(queue, dropped)]
+        if not queue.batches and not queue.in_flight and queue.retry_at < _NEVER:
+            queue.attempts = 0  # the next record must not inherit the backoff of the expired ones
+            queue.retry_at = 0.0
+        self._deactivate_if_empty(queue)
+        return failed
 
     def _is_stalled(self, queue: PartitionQueue, now: float) -> bool:
         """Whether the producer has made no progress, or the queue's attempts have failed, for the delivery timeout."""
@@ -683,6 +702,8 @@ class Accumulator:
         )
 
     def _finish(self, batch: Batch, base_offset: int, error: FlyqError | None) -> None:
+        if error is not None:
+            self.fence.before_failure(batch.topic, batch.partition, error)
         self.buffered -= batch.size
         self._finished_bytes += batch.size
         batch.finish(base_offset, error)
@@ -695,6 +716,10 @@ class Accumulator:
 
 def _with_last_error(message: str, error: FlyqError | None) -> str:
     return message if error is None else f"{message}; last error: {error.message}"
+
+
+def _fenced_error(queue: PartitionQueue, batch: Batch) -> FlyqError:
+    return fenced_error(queue.topic.name, queue.partition, attempts=batch.attempts, is_unknown=batch.unknown > 0)
 
 
 def _split_limit(batch: Batch, error: FlyqError) -> int:

@@ -20,6 +20,7 @@ from flyq.client.producer.final_flush import closing_producers
 from flyq.client.producer.origins import current_task
 from flyq.client.producer.results import RecordLocations, SendResults
 from flyq.client.producer.send_tracing import TRACING_API, SendTracing
+from flyq.client.producer.timeout_fence import TimeoutFence
 from flyq.client.producer.transaction import Transaction
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.producer.writer import Writer
@@ -87,6 +88,7 @@ class Producer(Generic[K, V]):
         # The writer's compiled fast paths, for records that need no transaction or span.
         self._appender: _records.Appender | None = None
         self._send_appender: _records.Appender | None = None
+        self._timeout_fence = TimeoutFence()  # never goes up in a transaction, which a timeout aborts
         self._writer: Writer | TransactionalWriter
         if settings.transactional_id is not None:
             self._writer = TransactionalWriter(cluster, settings, serializer)
@@ -95,6 +97,7 @@ class Producer(Generic[K, V]):
                 self.send = _records.BufferingSender(self._writer, self.send).send  # type: ignore[method-assign]
             return
         self._writer = writer = Writer(cluster, settings)
+        writer.sender.use_fence(self._timeout_fence)
         self._owner = writer.owner
         self._appender, self._send_appender = writer.appender, writer.send_appender
         if serializer is None:  # otherwise `send_nowait` would serialize a record again

@@ -19,6 +19,7 @@ from flyq.client.producer.failover import Failover, InFlightProduce
 from flyq.client.producer.identity import IdentitySource
 from flyq.client.producer.queues import PartitionQueue
 from flyq.client.producer.request_size import RequestSize
+from flyq.client.producer.timeout_fence import TimeoutFence
 from flyq.client.producer.topics import Topics
 from flyq.client.settings import ProducerSettings
 from flyq.host.filesystem import Buffer
@@ -112,6 +113,15 @@ class Sender:
         if accumulator.codec:
             accumulator.queue_for_compression = Compressor(accumulator.codec, lambda: self.schedule_send(0.0)).submit
         cluster.on_replaced.add(self._cluster_replaced)
+
+    def use_fence(self, fence: TimeoutFence) -> None:
+        """Let `fence` stop records after a timeout. Call this before the first record."""
+        self._accumulator.fence = fence
+        fence.bind(self._fail_fenced, lambda: self.schedule_send(0.0))
+
+    def _fail_fenced(self) -> None:
+        self.report_failed(self._accumulator.fail_fenced())
+        self._on_done()
 
     # -- scheduling ---------------------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
+from flyq.client.producer.timeout_fence import WHOLE_TOPIC, fenced_error
 from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
 from flyq.records.builder import check_timestamp
@@ -114,10 +115,14 @@ class Unrouted:
             # Make the producer pass the topic's later records to this class too, so that they stay in order.
             self._sender.topics.close(topic)
             self._pending[topic] = []
+            route = self._refuse if self._accumulator.fence.covers(topic, WHOLE_TOPIC) else self._route
             self._tasks[topic] = self._cluster.own(
-                start_loop("flyq-route", self._route, topic, on_failure=lambda error: self._finish(topic, error))
+                start_loop("flyq-route", route, topic, on_failure=lambda error: self._finish(topic, error))
             )
         return self._pending[topic]
+
+    async def _refuse(self, topic: str) -> None:
+        self._finish(topic, fenced_error(topic, WHOLE_TOPIC))
 
     async def _route(self, topic: str) -> None:
         try:
@@ -141,6 +146,8 @@ class Unrouted:
         self._finish(topic, queues)
 
     def _finish(self, topic: str, outcome: TopicQueues | FlyqError) -> None:
+        if isinstance(outcome, FlyqError):
+            self._accumulator.fence.before_failure(topic, WHOLE_TOPIC, outcome)
         del self._tasks[topic]
         for entry in self._pending.pop(topic):
             self._release(entry, outcome)
