@@ -15,7 +15,7 @@ KAFKA_CLIENTS = ("confluent", "linger-confluent", "aiokafka")
 
 
 class Setup(NamedTuple):
-    """The cluster, topic and records of a row. Only the rows of `bench.fleet`'s clients may set the last two fields."""
+    """The cluster, topic and records of a row. Not every suite supports the last two fields."""
 
     nodes: int = 1
     durability: str = "os"

@@ -21,6 +21,7 @@ UNITS = {
     "p99": " ms",
     "memory": " MiB",
     "seconds": " s",
+    "cpu": " µs",
     "broker_cpu": " µs",
     "core_share": "%",
     "flushes": "",

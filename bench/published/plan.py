@@ -39,6 +39,10 @@ class Section(NamedTuple):
     other: str
     lines: tuple[Line, ...]
 
+    @property
+    def rows(self) -> tuple[Row, ...]:
+        return _rows_of(*self.lines)
+
 
 class Group(NamedTuple):
     """Rows that alternate. All durations are in seconds."""
@@ -123,11 +127,11 @@ _FLYQ_CLIENT = (
 _COPIES = (
     Line("At least once, in a plain loop", copying.LOOP_COPY, copying.KAFKA_COPY),
     Line("At least once, with `run`", copying.TRACKED_COPY, copying.KAFKA_COPY),
-    Line("At least once, with `run` and 100 keys", copying.TRACKED_FEW_KEYS, copying.KAFKA_FEW_KEYS),
-    Line('With `confirm="commit"`', copying.CONFIRM_AT_COMMIT, copying.KAFKA_COPY),
-    Line('With `confirm="commit"` and 100 keys', copying.CONFIRM_AT_COMMIT_FEW_KEYS, copying.KAFKA_FEW_KEYS),
+    Line("At least once, with `run` and one key", copying.TRACKED_ONE_KEY, copying.KAFKA_ONE_KEY),
     Line("With a batch handler", copying.BATCH_COPY, copying.KAFKA_COPY),
-    Line("With a batch handler and 100 keys", copying.BATCH_FEW_KEYS, copying.KAFKA_FEW_KEYS),
+    Line("A plain function, with `flyq.sync`", copying.SYNC_COPY, copying.KAFKA_COPY),
+    Line("A plain function in `flyq worker`", copying.WORKER_COPY, copying.KAFKA_COPY),
+    Line("The same, without sending", copying.WORKER_HANDLE, copying.KAFKA_HANDLE),
     Line("Exactly once", Row(_ONE, "pipeline", "flyq", "exactly-once"), copying.KAFKA_PIPELINE),
     Line("Exactly once, with a batch handler", copying.BATCH_EXACTLY_ONCE, copying.KAFKA_PIPELINE),
 )
@@ -298,9 +302,10 @@ STAGES = (
         Group(_rows("1n", "consume"), 175, warm_up=8, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n", kafka_tools.PRODUCE), 150, warm_up=15),
         Group(_rows("1n", kafka_tools.CONSUME), 110, warm_up=8),
-        Group(_rows("1n", "pipeline"), 130, warm_up=20),
-        Group(_rows("1n", "copy"), 170, warm_up=8),
-        Group(_rows("1n", copying.COPY_FEW_KEYS), 140, warm_up=8),
+        Group(_rows("1n", "pipeline"), 100, warm_up=20),
+        Group(_rows("1n", "copy"), 150, warm_up=8),
+        Group(_rows("1n", copying.COPY_ONE_KEY), 50, warm_up=4),
+        Group(_rows("1n", copying.HANDLE), 30, warm_up=4),
         Group(_rows("1n", "backlog"), 80, warm_up=35, seconds=2),
         Group(_rows("1n", "compact"), 160, warm_up=10),
         Group(_rows("1n", "produce-12-1000"), 12, seconds=2),
@@ -321,3 +326,18 @@ STAGES = (
     (Group(_rows("3n", "failover"), 50),),
 )
 """The groups of a stage share their brokers."""
+
+
+def separate_table(title: str) -> Section:
+    """Return a table that can be published alone. Raises `ValueError` if there is none with this title."""
+    sections = {section.title: section for section in SECTIONS}
+    if title not in sections:
+        raise ValueError(f"no table has the title {title!r}; the titles are: {'; '.join(sections)}")
+    section = sections[title]
+    others = [other.lines for other in SECTIONS if other != section]
+    elsewhere = [line for lines in (*others, *SIZING) for line in lines] + [line for line in LINES if line.headline]
+    own = set(section.rows)
+    alternating = {row for stage in STAGES for group in stage if own.intersection(group.rows) for row in group.rows}
+    if alternating.intersection(_rows_of(*elsewhere)):
+        raise ValueError(f"{title!r} needs a whole run, because its rows are compared with those of other tables")
+    return section

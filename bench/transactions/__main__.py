@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from bench.headline.command import Suite, exit_with
+from bench.headline.plan import Target
 from bench.headline.report import Results, details, target_tables
 from bench.table import format_number, markdown_table
-from bench.transactions.plan import SECTIONS, TARGETS
+from bench.transactions.plan import BULK_ACTIONS, SECTIONS, TARGETS
 from bench.transactions.runner import measure
 
 
@@ -24,17 +27,19 @@ def transaction_table(results: Results) -> str:
     return markdown_table(header, lines, range(1, 6))
 
 
-def tables(results: Results) -> str:
-    durations = f"## Duration of a transaction\n\n{transaction_table(results)}"
-    return "\n\n".join([target_tables(results, TARGETS, SECTIONS), durations, details(results)])
+def tables(results: Results, targets: Sequence[Target]) -> str:
+    parts = [target_tables(results, targets, SECTIONS)]
+    if any(target.row.action not in BULK_ACTIONS for target in targets):
+        parts.append(f"## Duration of a transaction\n\n{transaction_table(results)}")
+    return "\n\n".join([*parts, details(results)])
 
 
 SUITE = Suite(
     "transactions",
-    "Compare transactions on FlyQ and Kafka.",
+    "Compare transactions and handlers on FlyQ and Kafka.",
     lambda full: TARGETS,
     measure,
-    tables=lambda results, targets: tables(results),
+    tables=tables,
     seconds=3,
 )
 

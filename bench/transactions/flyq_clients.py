@@ -13,30 +13,43 @@ from bench.headline.meter import Meter, Sample
 from bench.headline.records import CHUNK, Record
 from bench.stats import latency_ms
 from bench.transactions.job import CopyJob, verify_copy
-from bench.transactions.plan import BULK_ACTIONS, COMMIT_SECONDS
+from bench.transactions.plan import BULK_ACTIONS, COMMIT_SECONDS, QUEUE
 from flyq import Client, ConsumerRecord, Producer, connect
 from flyq.errors import TransactionAborted
 
-_WAITING_HANDLERS = 1000
-"""The concurrency at least once, where every handler waits for an acknowledgement."""
-
 
 async def measure(job: CopyJob, meter: Meter) -> Sample:
-    async with connect(job.address) as client:
-        records = job.input
-        gc.freeze()
-        async with client.producer() as producer:
-            for start in range(0, len(records), 10 * CHUNK):
-                await producer.send_many(job.topic, records[start : start + 10 * CHUNK])
-        if job.action in BULK_ACTIONS:
-            copy = {"loop": _loop, "batch": _batches}.get(job.client, _pipeline)
+    await fill(job)
+    if job.action in BULK_ACTIONS:
+        copy = {"loop": _loop, "batch": _batches}.get(job.client, _pipeline)
+        async with connect(job.address) as client:
             counts, sample = [await copy(client, job, meter)], {}
-        else:
-            counts, sample = await _transactions(job, meter)
-        committed = [await client.admin.group_offsets(group) for group in job.groups]
-        offsets = [sum(commit.offset for commit in commits.values()) for commits in committed]
+    else:
+        counts, sample = await _transactions(job, meter)
+    await verify(job, counts)
+    return meter.sample() | sample
+
+
+async def fill(job: CopyJob) -> None:
+    records = job.input
+    gc.freeze()
+    async with connect(job.address) as client, client.producer() as producer:
+        for start in range(0, len(records), 10 * CHUNK):
+            await producer.send_many(job.topic, records[start : start + 10 * CHUNK])
+
+
+async def verify(job: CopyJob, counts: list[int]) -> None:
+    """Check the commits and the output against each worker's count. Raises `RuntimeError`."""
+    gc.disable()  # the timed part is over, and collections would take most of the check's time
+    async with connect(job.address) as client:
+        offsets = [await _count_committed(client, job, group) for group in job.groups]
         verify_copy(job, counts, offsets, await _read(client, job.output))
-    return sample
+
+
+async def _count_committed(client: Client, job: CopyJob, group: str) -> int:
+    if job.action == QUEUE:
+        return job.records - sum(lag.records for lag in (await client.admin.group_lag(group)).values())
+    return sum(commit.offset for commit in (await client.admin.group_offsets(group)).values())
 
 
 async def _read(client: Client, topic: str) -> list[Record]:
@@ -122,10 +135,10 @@ async def _loop(client: Client, job: CopyJob, meter: Meter) -> int:
 async def _pipeline(client: Client, job: CopyJob, meter: Meter) -> int:
     """Copy the whole input with `run`, timed from the first record to the last commit."""
     count, output, [name] = 0, job.output, job.groups
-    exactly_once, waits = job.client == "exactly-once", job.client == "at-least-once"
+    exactly_once = job.client == "exactly-once"
     producer = client.producer(transactional_id=name if exactly_once else None)
     consumer = client.consumer(job.topic, group_id=name, auto_offset_reset="earliest")
-    send = producer.send_and_wait if waits else producer.send
+    send = producer.send
 
     async def handler(record: ConsumerRecord) -> None:
         nonlocal count
@@ -146,12 +159,8 @@ async def _pipeline(client: Client, job: CopyJob, meter: Meter) -> int:
         await producer.send(output, record.value, key=record.key, headers=record.headers)
 
     async with producer, consumer, asyncio.TaskGroup() as tasks:
-        if waits:
-            await consumer.run(handler, concurrency=_WAITING_HANDLERS)
-        elif job.client == "tracked":
+        if job.client == "tracked":
             await consumer.run(tracked, producer=producer)
-        elif job.client == "confirm-commit":
-            await consumer.run(tracked, producer=producer, confirm="commit")
         else:
             await consumer.run(handler, exactly_once=producer if exactly_once else None)
         await producer.flush()

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import functools
-import itertools
 from collections import Counter
 from collections.abc import Iterable
 
 from bench.headline.meter import Job
-from bench.headline.records import CHUNK, Record, make_chunks
-from bench.transactions.plan import COPY_FEW_KEYS, FEW_KEYS
+from bench.headline.records import Record
+from bench.transactions.plan import BULK_ACTIONS, COPY_ONE_KEY, HANDLE, SILENT_WORKER
+from bench.transactions.records import KEYS, input_records
 
 
 class CopyJob(Job, frozen=True):
@@ -25,23 +24,22 @@ class CopyJob(Job, frozen=True):
 
     @property
     def input(self) -> list[Record]:
-        return input_records(self.records, FEW_KEYS if self.action == COPY_FEW_KEYS else None)
+        return input_records(self.records, self.shape, 1 if self.action == COPY_ONE_KEY else KEYS)
 
-
-@functools.cache
-def input_records(count: int, keys: int | None = None) -> list[Record]:
-    """Return the standard records. With `keys`, they use only that many keys, in turn."""
-    records = list(itertools.chain(*make_chunks("standard", min(count // CHUNK + 1, 100))))
-    if keys is not None:
-        records = [(records[number % keys][0], value, headers) for number, (_, value, headers) in enumerate(records)]
-    return list(itertools.islice(itertools.cycle(records), count))
+    @property
+    def sends(self) -> bool:
+        """False if the client only reads the input."""
+        return self.action != HANDLE and self.client != SILENT_WORKER
 
 
 def verify_copy(job: CopyJob, counts: list[int], offsets: list[int], output: Iterable[Record]) -> None:
     """Raise `RuntimeError` unless each worker committed the records that it counted, and each was written once."""
     if counts != offsets:
         raise RuntimeError(f"the workers counted {counts} records, but committed {offsets}")
-    expected = Counter((k, v, *headers) for count in counts for k, v, headers in job.input[:count])
+    if job.action in BULK_ACTIONS and set(counts) != {job.records}:
+        raise RuntimeError(f"the workers counted {counts} of {job.records} records")
+    copied = counts if job.sends else []
+    expected = Counter((k, v, *headers) for count in copied for k, v, headers in job.input[:count])
     found = Counter((key, value, *headers) for key, value, headers in output)
     if dict(found) != dict(expected):  # comparing counters is much slower
         raise RuntimeError(f"{(expected - found).total()} records are missing and {(found - expected).total()} extra")

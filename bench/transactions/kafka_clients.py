@@ -12,7 +12,7 @@ from bench.headline.meter import Meter, Sample
 from bench.headline.records import CHUNK, Record
 from bench.stats import latency_ms
 from bench.transactions.job import CopyJob, verify_copy
-from bench.transactions.plan import COMMIT_SECONDS, COPY_ACTIONS
+from bench.transactions.plan import AT_LEAST_ONCE_ACTIONS, COMMIT_SECONDS
 
 _TIMEOUT_SECONDS = 60
 _LOW_LATENCY = {"linger.ms": 0, "socket.nagle.disable": True, "retry.backoff.ms": 1}
@@ -30,8 +30,9 @@ def measure(job: CopyJob, meter: Meter) -> Sample:
     with ThreadPoolExecutor(job.workers) as threads:
         results = list(threads.map(lambda name: _copy(job, name, meter, durations), job.groups))
     counts = [count for count, _ in results]
-    verify_copy(job, counts, [offset for _, offset in results], _read(job, sum(counts)))
-    return latency_ms(durations) if job.action == "single" else {}
+    gc.disable()  # the timed part is over, and collections would take most of the check's time
+    verify_copy(job, counts, [offset for _, offset in results], _read(job, sum(counts)) if job.sends else [])
+    return meter.sample() | (latency_ms(durations) if job.action == "single" else {})
 
 
 def _producer(job: CopyJob, settings: dict[str, Any]) -> Any:
@@ -61,7 +62,7 @@ def _produce(producer: Any, topic: str, key: bytes, value: bytes, headers: Any) 
 
 def _copy(job: CopyJob, name: str, meter: Meter, durations: list[float]) -> tuple[int, int]:
     """Copy the input. Returns the number of records, and the sum of the committed offsets."""
-    single, transactional = job.action == "single", job.action not in COPY_ACTIONS
+    single, transactional = job.action == "single", job.action not in AT_LEAST_ONCE_ACTIONS
     identity = {"transactional.id": name} if transactional else {"enable.idempotence": True}
     producer = _producer(job, identity | (_LOW_LATENCY if single else _THROUGHPUT))
     if transactional:
@@ -73,8 +74,12 @@ def _copy(job: CopyJob, name: str, meter: Meter, durations: list[float]) -> tupl
             producer.begin_transaction()
         while count < limit and (not count or time.perf_counter() < begin + COMMIT_SECONDS):
             messages = consumer.consume(min(limit - count, CHUNK), COMMIT_SECONDS)
-            for message in messages:
-                _produce(producer, job.output, message.key(), message.value(), message.headers())
+            if job.sends:
+                for message in messages:
+                    _produce(producer, job.output, message.key(), message.value(), message.headers())
+            else:
+                for message in messages:  # FlyQ's handler gets all three too
+                    message.key(), message.value(), message.headers()
             count += len(messages)
         if transactional:
             positions = consumer.position(consumer.assignment())

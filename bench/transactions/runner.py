@@ -11,6 +11,7 @@ from itertools import pairwise
 
 import msgspec
 
+from bench.fleet.brokers import brokers_for
 from bench.flyq_cluster import FlyqCluster
 from bench.headline.brokers import Brokers, temporary_topic
 from bench.headline.meter import Sample, verify
@@ -20,21 +21,20 @@ from bench.options import Options
 from bench.process import Child
 from bench.systems.system import System
 from bench.transactions.job import CopyJob
-from bench.transactions.plan import BULK_ACTIONS, KAFKA_PIPELINE, KAFKA_SINGLE, TRACKED_FEW_KEYS, WORKERS
+from bench.transactions.plan import BULK_ACTIONS, KAFKA_PIPELINE, KAFKA_SINGLE, QUEUE, WORKERS
 from flyq import Client, connect
 from flyq.errors import FlyqError
 
 _CLIENT_SECONDS = 180
 """The time after which a client counts as hung."""
-_RECORDS_PER_SECOND: dict[Row | str, int] = {
+_RECORDS_PER_SECOND = {
     "single": 2_000,
     "workers": 20,
     "failover": 20,
     **dict.fromkeys(BULK_ACTIONS, 100_000),
-    "at-least-once": 20_000,
-    TRACKED_FEW_KEYS: 20_000,
+    QUEUE: 30_000,
 }
-"""The size of the input for each second of a run, by action, client or row."""
+"""The size of the input for each second of a run, by action."""
 _PROBE_SECONDS = 0.005
 _SURROUNDING_ACKS = 40
 
@@ -54,6 +54,10 @@ class TransactionRunner(Runner):
     async def measure_once(self, row: Row) -> Sample:
         if row.action == "start":
             return await self._measure_startup(row)
+        if row.setup.disk:
+            async with brokers_for(row.setup, self._options) as on_disk:
+                await self._wait_until_idle()
+                return await self._run_client(row, on_disk, self._options.seconds)
         brokers = await self._brokers(row.system)
         await self._wait_until_idle()
         if isinstance(brokers, System) or row.action in BULK_ACTIONS:
@@ -90,7 +94,7 @@ class TransactionRunner(Runner):
             address = ",".join(brokers.addresses)
         else:
             address = brokers.kafka_address if row.client == "confluent" else brokers.address
-        rate = _RECORDS_PER_SECOND.get(row) or _RECORDS_PER_SECOND.get(row.client) or _RECORDS_PER_SECOND[row.action]
+        rate = _RECORDS_PER_SECOND[row.action]
         input_setup = row.setup if row.action in BULK_ACTIONS else row.setup._replace(partitions=1)
         async with temporary_topic(brokers, input_setup) as source, temporary_topic(brokers, row.setup) as output:
             job = CopyJob(

@@ -33,6 +33,7 @@ from bench.published.plan import (
     SIZING,
     STAGES,
     Group,
+    separate_table,
 )
 from bench.published.results import BUSY, COLD, WARM_UP, Figure, Results, Run, rejection
 from bench.published.turns import Turns, allowance
@@ -40,6 +41,7 @@ from bench.published.workloads import Workloads
 
 LINE = LINES[0]
 KAFKA, OWN = LINE.rows
+COPYING = separate_table("Copying a topic")
 MACHINE = {"cpu": "A", "cores": 2, "memory_mib": 1024, "system": "Linux", "filesystem": "xfs", "fdatasync_ms": 0.5}
 
 
@@ -50,7 +52,7 @@ def make_run(value: float = 1, **changes: Any) -> Run:
 
 def make_results(own: Iterable[float] = (), kafka: Iterable[float] = ()) -> Results:
     runs = {str(OWN): list(map(make_run, own)), str(KAFKA): list(map(make_run, kafka))}
-    return Results(dict(MACHINE), {"commit": "abc", "accelerator": "on", "python": "3.11"}, runs)
+    return Results(dict(MACHINE), {"commit": "abc", "accelerator": "on", "python": "3.11", "flyq": "1"}, runs)
 
 
 def make_whole_run(values: Mapping[Row, Iterable[float]]) -> Results:
@@ -123,6 +125,54 @@ def test_only_a_whole_run_is_published_or_rendered(missing, tmp_path: Path, monk
     results.add(missing, make_run(3))
     assert command.publish(results) == 0
     assert page.load(published) == results
+
+
+def make_table_run(value: float) -> Results:
+    runs = {str(row): [make_run(value, commit="def")] * 3 for row in COPYING.rows}
+    return Results(dict(MACHINE), make_results().versions | {"commit": "def", "flyq": "2"}, runs)
+
+
+def test_a_table_that_is_published_alone_names_its_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command, "RESULTS_FILE", published := tmp_path / "published.json")
+    monkeypatch.setattr(command, "ROOT", tmp_path)
+    monkeypatch.setattr("subprocess.run", lambda *_, **__: SimpleNamespace(returncode=0))
+    save_json(whole := make_whole_run({}), published)
+    arguments = ["--report", "--table", COPYING.title, "--results", str(path := tmp_path / "runs.json")]
+    incomplete, other_python = make_table_run(9), make_table_run(9)
+    incomplete.runs[str(COPYING.rows[0])].pop()
+    other_python.versions["python"] = "3.13"
+    for refused, status in ((incomplete, 1), (other_python, 2)):
+        save_json(refused, path)
+        assert command.main(arguments) == status
+        assert page.load(published) == whole
+
+    save_json(make_table_run(9), path)
+    assert command.main(arguments) == 0
+    results = page.load(published)
+    text = page.table(COPYING, results)
+    assert text.count("| 9/s") == 2 * len(COPYING.lines) and text.endswith("FlyQ 2 at commit `def`.")
+    assert not results.runs.keys() & set(map(str, COPYING.rows))
+    assert page.table(SECTIONS[0], results) == page.table(SECTIONS[0], whole)
+
+    results.tables[COPYING.title] = incomplete
+    save_json(results, published)
+    with pytest.raises(ValueError, match="has 2 of 3 runs"):
+        page.load(published)
+
+
+def test_the_page_and_the_chart_follow_a_replaced_or_withdrawn_table() -> None:
+    results, faster = make_whole_run({}), make_table_run(1)
+    faster.runs[str(COPYING.lines[0].row)] = [make_run(5)] * 3
+    results.tables[COPYING.title] = faster
+    assert draw(results).count("5.0× faster") == 1
+    results.tables[COPYING.title] = None
+    assert COPYING.title not in draw(results) and "no published figures" in page.table(COPYING, results)
+
+
+@pytest.mark.parametrize("title", ["Startup and memory", "confluent-kafka on both brokers", "The cost of security"])
+def test_a_table_whose_rows_are_used_elsewhere_needs_a_whole_run(title: str) -> None:
+    with pytest.raises(ValueError, match="needs a whole run"):
+        separate_table(title)
 
 
 def test_results_without_the_accelerator_are_refused() -> None:
