@@ -78,8 +78,8 @@ def _copy(job: CopyJob, name: str, meter: Meter, durations: list[float]) -> tupl
                 for message in messages:
                     _produce(producer, job.output, message.key(), message.value(), message.headers())
             else:
-                for message in messages:  # FlyQ's handler gets all three too
-                    message.key(), message.value(), message.headers()
+                for message in messages:
+                    message.value()
             count += len(messages)
         if transactional:
             positions = consumer.position(consumer.assignment())

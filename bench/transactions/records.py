@@ -9,7 +9,7 @@ import random
 from bench.headline.records import CHUNK, Record, make_chunks
 
 ORDERS = "orders"
-"""The shape of records with a JSON value of about 465 bytes and three headers."""
+"""The shape of records with a JSON value of about 465 bytes and one header. More would slow the reference most."""
 KEYS = 10_000
 _ZIPF_EXPONENT = 1.2
 """With `KEYS` keys, the most frequent one has a fifth of the records."""
@@ -40,7 +40,6 @@ def _orders(count: int, rng: random.Random) -> list[Record]:
     def order(number: int) -> Record:
         fields = rng.getrandbits(128), 1_700_000_000_000 + number, number, number % 200
         value = _ORDER % (*fields, ",".join(rng.choices(items, k=3)))
-        headers = [("trace-id", rng.randbytes(16)), ("content-type", b"application/json"), ("source", b"checkout")]
-        return b"", value.encode(), headers
+        return b"", value.encode(), [("trace-id", rng.randbytes(16))]
 
     return [order(number) for number in range(count)]
