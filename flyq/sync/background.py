@@ -14,6 +14,7 @@ from typing import Any
 from flyq.client.events import log
 from flyq.client.interruptions import has_program_failed
 from flyq.host.concurrency import threads
+from flyq.host.concurrency.daemon_executor import DaemonExecutor
 from flyq.model.errors import ClientClosed
 from flyq.sync.boundary import STOP_SECONDS, Background, Call
 from flyq.sync.callbacks import Callbacks
@@ -56,7 +57,7 @@ def current() -> Background:
 def _run(callbacks: Callbacks, started: Waiter, errors: list[Exception]) -> None:
     with threads.loop_thread():
         try:
-            background = Background(callbacks, _defer_log)
+            background = Background(_new_loop(), callbacks, _defer_log)
             callbacks.thread.start()
             registered = _by_process.setdefault(os.getpid(), background)
         except Exception as error:  # for example, no file descriptor is left
@@ -70,6 +71,14 @@ def _run(callbacks: Callbacks, started: Waiter, errors: list[Exception]) -> None
         else:  # another thread started a loop at the same time
             callbacks.stop()
         background.loop.close()
+
+
+def _new_loop() -> asyncio.AbstractEventLoop:
+    loop = threads.new_event_loop()
+    workers = DaemonExecutor()
+    workers.start_worker()  # Python 3.12.0 to 3.12.2 start no thread once the main thread has ended
+    loop.set_default_executor(workers)
+    return loop
 
 
 def running() -> Background | None:

@@ -29,7 +29,6 @@ from flyq.client import callback_thread
 from flyq.client.events import log
 from flyq.host.clock import SystemClock
 from flyq.host.concurrency import threads
-from flyq.host.concurrency.daemon_executor import DaemonExecutor
 from flyq.model.errors import ClientClosed, ClientForked, UsageError
 from flyq.sync.callbacks import Callbacks
 from flyq.sync.deadline import Waiter, seconds_left
@@ -47,11 +46,8 @@ STOP_SECONDS = 1.0
 class Background:
     """A process's loop. Create it in the thread that will `serve` it. Under gevent, that thread is a greenlet."""
 
-    def __init__(self, callbacks: Callbacks, defer_log: Defer) -> None:
-        self.loop = threads.new_event_loop()
-        workers = DaemonExecutor()
-        workers.start_worker()  # Python 3.12.0 to 3.12.2 start no thread once the main thread has ended
-        self.loop.set_default_executor(workers)
+    def __init__(self, loop: asyncio.AbstractEventLoop, callbacks: Callbacks, defer_log: Defer) -> None:
+        self.loop = loop
         self.callbacks = callbacks
         self.queue: deque[Callable[[], object]] = deque()
         self.offered: set[Call[Any]] = set()
@@ -66,6 +62,9 @@ class Background:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._has_warned = False
         self._defer_log = defer_log
+        # The loop begins a new period whenever it runs the queue. A thread notes the period only once it has woken the
+        # loop, so an interrupted call leaves that to the next one.
+        self._period, self._woken_period = object(), object()
 
     @property
     def forked(self) -> bool:
@@ -107,10 +106,12 @@ class Background:
         self.wake()
 
     def wake(self) -> None:
-        if not self.stopped and not self.forked:
+        if (period := self._period) is not self._woken_period and not self.stopped and not self.forked:
             self.loop.call_soon_threadsafe(self._run_queue, context=self._context)
+            self._woken_period = period
 
     def _run_queue(self) -> None:
+        self._period = object()
         for _ in range(len(self.queue)):
             try:
                 self.queue.popleft()()

@@ -15,7 +15,7 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from numbers import Real
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 from weakref import ref
 
 from flyq.client.arguments import to_seconds, wrong_type
@@ -33,6 +33,8 @@ from flyq.sync.deadline import Waiter, seconds_left
 
 if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.producer import _records
+
+DeliveryCallback: TypeAlias = "Callable[[Delivery], object]"
 
 
 class Delivery:
@@ -126,6 +128,11 @@ class Delivery:
         """
         if not callable(callback):
             raise wrong_type("callback", "a function", callback)
+        if (keep := self._inbox.keep_callback) is None or not keep(self, callback):
+            self._add_callback(callback)
+
+    def _add_callback(self, callback: DeliveryCallback) -> None:
+        """Like `add_done_callback`, also for FlyQ's own callbacks, for which no handler must wait."""
         background = self._inbox.background
         if not self.done:
             self._notify(partial(background.callbacks.submit, partial(callback, self)))
@@ -237,13 +244,15 @@ class Inbox:
 
     __slots__ = (
         "_close_task", "_entries", "_idle_period", "_next_step", "_put_bytes", "_space_waiter", "_taken_bytes",
-        "_woken_period", "background", "closed", "handoff", "writer",
+        "_woken_period", "background", "closed", "handoff", "keep_callback", "writer",
     )  # fmt: skip
 
     def __init__(self, background: Background, writer: Writer | TransactionalWriter) -> None:
         self.background = background
         self.writer = writer
         self.closed = False
+        # Returns True for a delivery callback that it will run in place of the callback thread.
+        self.keep_callback: Callable[[Delivery, DeliveryCallback], bool] | None = None
         # Records, and the futures of `drain`. The compiled fast path also adds blocks, which `Handoff` unpacks.
         self._entries: deque[Delivery | asyncio.Future[None]] = deque()
         self._put_bytes = {0: 0}  # written by threads

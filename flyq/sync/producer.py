@@ -8,7 +8,7 @@ from asyncio import _get_running_loop
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Protocol
+from typing import Any, Generic, Protocol
 
 from flyq.client.arguments import checked, to_ms
 from flyq.client.producer.producer import NOT_TRANSACTIONAL
@@ -27,10 +27,7 @@ from flyq.sync.delivery import Delivery, Inbox
 from flyq.sync.transaction import Transaction
 from flyq.sync.transactional import BlockingTransactionalWriter
 from flyq.sync.wrappers import same_doc
-from flyq.sync.writer import BlockingWriter
-
-if TYPE_CHECKING:
-    from flyq.client.producer import _records
+from flyq.sync.writer import BlockingWriter, FastPath
 
 
 class ProducerOwner(Protocol):
@@ -52,6 +49,8 @@ class Producer(Generic[K, V]):
     send connects it, and may raise the errors of `Client.start`. Records sent before a fork belong to the parent.
     """
 
+    _writer_type = BlockingWriter
+
     def __init__(self, client: ProducerOwner, settings: ProducerSettings, serializer: RecordSerializer | None) -> None:
         self._client = client  # keeps the client alive, because a garbage-collected client is closed
         self._settings = settings
@@ -61,10 +60,10 @@ class Producer(Generic[K, V]):
         self._prepare = as_sequence if serializer is None else serializer.serialize_many
         # The reference is weak, so that an unreferenced client closes without waiting for the cycle collector.
         producer = weakref.proxy(self)
-        self._tracing = SendTracing(client.settings.client_id, lambda: setattr(producer, "_handoff", None))
+        self._tracing = SendTracing(client.settings.client_id, lambda: setattr(producer, "_fast_path", None))
         self._writer: BlockingWriter | None = None
         # The inbox's compiled fast path, for records that need no transaction or span.
-        self._handoff: _records.Handoff[Delivery] | None = None
+        self._fast_path: FastPath | None = None
         self._closed = False
         self._fences: dict[int, TimeoutFence] = {}
 
@@ -109,18 +108,23 @@ class Producer(Generic[K, V]):
         if (writer := self._own_writer) is None:
             if self._client._closed or connection.is_closed:
                 raise ClientClosed("the client is closed")
-            inner = connection.inner._producer(self._settings, None)
-            inbox = Inbox(connection.background, inner._writer)
-            connection.add_inbox(inbox)
-            if self._settings.transactional_id is None:
-                inner._writer.sender.use_fence(self._timeout_fence)
-                writer, self._handoff = BlockingWriter(connection, inbox), inbox.handoff
-            else:
-                writer = BlockingTransactionalWriter(connection, inbox, self._transaction_serializer, inner)
-            connection.close_when_dropped(self, lambda: not inbox.closed, writer.close_dropped)
-            self._writer = writer
+            writer = self._adopt(connection, connection.inner._producer(self._settings, None))
             if self._closed:  # by another thread, while this was connecting
                 writer.close(None)
+        return writer
+
+    def _adopt(self, connection: Connection, inner: AsyncProducer[Any, Any]) -> BlockingWriter:
+        """Send through a new asyncio producer, which nothing else uses."""
+        inbox = Inbox(connection.background, inner._writer)
+        connection.add_inbox(inbox)
+        if self._settings.transactional_id is None:
+            inner._writer.sender.use_fence(self._timeout_fence)
+            writer = self._writer_type(connection, inbox)
+            self._fast_path = writer.fast_path
+        else:
+            writer = BlockingTransactionalWriter(connection, inbox, self._transaction_serializer, inner)
+        connection.close_when_dropped(self, lambda: not inbox.closed, writer.close_dropped)
+        self._writer = writer
         return writer
 
     def _transactional(self) -> BlockingTransactionalWriter:
@@ -193,9 +197,9 @@ class Producer(Generic[K, V]):
         """
         if self._serializer is not None:
             key, value = self._serializer.key(key), self._serializer.value(value)
-        handoff = self._handoff
-        if handoff is not None:
-            delivery = handoff.put(topic, value, key, headers, partition, timestamp)
+        fast_path = self._fast_path
+        if fast_path is not None:
+            delivery = fast_path(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
         record = (topic, value, key, headers, partition, timestamp)
@@ -234,9 +238,9 @@ class Producer(Generic[K, V]):
         """
         if self._serializer is not None:
             key, value = self._serializer.key(key), self._serializer.value(value)
-        handoff = self._handoff
-        if handoff is not None:
-            delivery = handoff.put(topic, value, key, headers, partition, timestamp)
+        fast_path = self._fast_path
+        if fast_path is not None:
+            delivery = fast_path(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
         record = (topic, value, key, headers, partition, timestamp)

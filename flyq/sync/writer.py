@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
@@ -40,6 +40,9 @@ _PAUSE_SECONDS = 0.00005
 _FLUSH_GRACE_SECONDS, _CLOSE_GRACE_SECONDS = 0.5, 5.0
 """How long after its `timeout_ms` a call waits for the loop, which reports that timeout with more detail."""
 
+FastPath: TypeAlias = Callable[[Any, Any, Any, Any, Any, Any], Delivery | None]
+"""Takes the fields of a `Record`. Returns None for a record that must go through the writer."""
+
 
 class BlockingWriter:
     """The implementation of a connected `Producer` without transactions, which documents the methods."""
@@ -50,6 +53,7 @@ class BlockingWriter:
         self.background = inbox.background
         self._inner = inbox.writer
         self.final_flush = inbox.writer.final_flush
+        self.fast_path: FastPath | None = None if inbox.handoff is None else inbox.handoff.put
         # At least as many as the buffer holds records, so that the completion of one backlog refuses no send.
         self._max_callbacks = max(10_000, self._inner.settings.buffer_memory // EMPTY_SIZE)
 

@@ -22,6 +22,7 @@ from flyq.client.handlers.attempts import Attempts
 from flyq.client.handlers.child_pool import ChildPool, PoolSettings
 from flyq.client.handlers.run import HUNG
 from flyq.client.handlers.settings import RunSettings, Supervision, TimeLimit
+from flyq.client.serialization import RecordSerializer
 from flyq.host.children.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.clock import boot_time
 from flyq.host.concurrency.daemon_executor import DaemonExecutor
@@ -36,6 +37,7 @@ from flyq.program.runtime import loop_factory
 from flyq.worker.application import Application, load_application, with_connection_settings
 from flyq.worker.options import WorkerOptions, log
 from flyq.worker.status import CallMeter, Status
+from flyq.worker.thread_producer import ThreadProducer, thread_producer
 
 T = TypeVar("T")
 
@@ -243,8 +245,11 @@ class WorkerProcess:
                     await self._create_topics(client)
                     settings = await self._settings(application, client, stack)
                     self._reader = await stack.enter_async_context(self._new_reader(application, client))
+                    handler = application.handler
+                    if handler is not None and isinstance(settings.producer, ThreadProducer):
+                        handler = settings.producer.wrap(handler)
                     self._started = True
-                    await self._reader._run_handler(application.handler, settings)
+                    await self._reader._run_handler(handler, settings)
                     return
             except FlyqError as error:
                 # Once the run has started, the client itself waits for the brokers.
@@ -265,8 +270,12 @@ class WorkerProcess:
         return error.retriable or exit_code_of(error) == UNREACHABLE
 
     async def _settings(self, application: Application, client: Client, stack: AsyncExitStack) -> RunSettings:
-        options, producer, executor = self._options, None, None
-        if application.takes_producer:
+        options, executor = self._options, None
+        producer: Any = None
+        if application.takes_producer and not application.is_async and options.transactional_id is None:
+            serializer = RecordSerializer.of(application.output_key_codec, application.output_value_codec)
+            producer = await stack.enter_async_context(thread_producer(client, serializer))
+        elif application.takes_producer:
             producer = await stack.enter_async_context(
                 client.producer(
                     transactional_id=options.transactional_id,

@@ -337,6 +337,8 @@ class Delivery(msgspec.Struct, gc=False, eq=False):  # `asyncio.gather` needs a 
         else:
             self._batch.waiters.append(lambda: self._invoke_callback(callback))
 
+    _add_callback = add_done_callback  # for FlyQ's own callbacks, which `flyq.sync` treats differently
+
     def _invoke_callback(self, callback: Callable[[Delivery], object]) -> None:
         if not self._batch.done:
             # The record was waiting for topic metadata and has only now joined a partition's batch. Wait for that one.

@@ -94,4 +94,4 @@ class Trace:
         elif isinstance(outcome, SendResults):
             self._span.end(outcome._peek_error())
         else:
-            outcome.add_done_callback(self._span.on_done)
+            outcome._add_callback(self._span.on_done)

@@ -47,7 +47,7 @@ class Topics:
         self._accumulator = accumulator
         self._partitioner = partitioner
         self._on_recreated = on_recreated
-        self._all: dict[str, TopicQueues] = {}
+        self.known: dict[str, TopicQueues] = {}  # open or not
         self._eviction_threshold = _EVICTION_THRESHOLD
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
@@ -61,7 +61,7 @@ class Topics:
 
     def cached(self, name: str) -> TopicQueues | None:
         """Return the queues of a topic that was used before and, according to cached metadata, still exists."""
-        return self._all.get(name) if name in self._cluster.cache.topics else None
+        return self.known.get(name) if name in self._cluster.cache.topics else None
 
     async def look_up(self, name: str, timeout: float) -> TopicQueues:
         """Return a topic's queues, with recent metadata.
@@ -81,11 +81,11 @@ class Topics:
                 self._cluster.explain(f"{message}; the records were not written"),
                 {"outcome": "not written", "attempts": 0},
             ) from None
-        queues = self._all.get(name)
+        queues = self.known.get(name)
         if queues is None:
-            if len(self._all) >= self._eviction_threshold:
+            if len(self.known) >= self._eviction_threshold:
                 self._evict_unused()
-            queues = self._all[name] = self._accumulator.topic(view, self._new_partitioner(view))
+            queues = self.known[name] = self._accumulator.topic(view, self._new_partitioner(view))
         else:
             self._update(queues, view)
         return queues
@@ -134,7 +134,7 @@ class Topics:
         self._schedule()
 
     def _changed(self, name: str) -> None:
-        queues, view = self._all.get(name), self._cluster.cache.topics.get(name)
+        queues, view = self.known.get(name), self._cluster.cache.topics.get(name)
         if queues is None or view is None:
             self.close(name)
             return
@@ -162,11 +162,11 @@ class Topics:
     def _evict_unused(self) -> None:
         """Discard idle topics that are not in the metadata. If used again, they start under a new producer ID."""
         cached_topics = self._cluster.cache.topics
-        unused = [name for name, queues in self._all.items() if name not in cached_topics and queues.is_idle]
+        unused = [name for name, queues in self.known.items() if name not in cached_topics and queues.is_idle]
         for name in unused:
-            del self._all[name]
+            del self.known[name]
             self._rechecks.pop(name, None)
             self.open.pop(name, None)
         if unused and self._accumulator.sequencer is not None:
             self._accumulator.sequencer.require_new_producer_id()
-        self._eviction_threshold = max(_EVICTION_THRESHOLD, 2 * len(self._all))
+        self._eviction_threshold = max(_EVICTION_THRESHOLD, 2 * len(self.known))

@@ -170,16 +170,29 @@ class Writer:
             check_destination(topic, partition)
         if self._closing:
             raise ClientClosed("the producer is closed")
-        queues = self.sender.topics.cached(topic)
-        if queues is not None:  # validate against cached metadata now, as for a topic that is in active use
-            try:
-                self.accumulator.check(queues, message.key, message.value, message.headers)
-                if partition is not None:
-                    self.accumulator.queue(queues, partition)
-            except _STALE_METADATA_ERRORS:
-                self.sender.topics.recheck(topic)
-                raise
+        self.check((topic, message.value, message.key, message.headers, partition, None))  # as for an open topic
         return self._unrouted.add(topic, message, partition)
+
+    def check(self, record: Record) -> None:
+        """Validate a record against its topic's cached metadata, if there is any."""
+        topic, value, key, headers, partition, _ = record
+        if (queues := self.sender.topics.cached(topic)) is None:
+            return
+        try:
+            self.accumulator.check(queues, key, value, headers)
+            if partition is not None:
+                self.accumulator.queue(queues, partition)
+        except _STALE_METADATA_ERRORS:
+            self.sender.topics.recheck(topic)
+            raise
+
+    async def check_with_refresh(self, record: Record) -> None:
+        """Like `check`, but newer metadata may still accept the record."""
+        try:
+            self.check(record)
+        except _STALE_METADATA_ERRORS:
+            await self._refresh_metadata(record[0])
+            self.check(record)
 
     def send_or_defer(
         self,

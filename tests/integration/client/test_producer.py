@@ -431,7 +431,7 @@ async def test_a_temporarily_missing_topic_keeps_its_sequence_numbers(
         await producer.send_and_wait("other", b"v")
         broker._info = visible  # type: ignore[method-assign]
         assert [(await producer.send_and_wait("t", value)).offset for value in (b"d", b"e")] == [3, 4]
-        assert len(producer._writer.sender.topics._all) == 2
+        assert len(producer._writer.sender.topics.known) == 2
     assert [r.value for r in stored(broker)] == [b"a", b"b", b"c", b"d", b"e"]
     assert len(broker.seen(apis.INIT_PRODUCER_ID)) == (1 if many > 1 else 2)
 
@@ -448,7 +448,7 @@ async def test_deleted_topics_are_forgotten(
             await producer.send_and_wait(name, b"v")
             del broker.topics[name]
             await client._cluster.refresh([name])
-        assert len(producer._writer.sender.topics._all) <= 5 and len(producer._writer._topics) <= 5
+        assert len(producer._writer.sender.topics.known) <= 5 and len(producer._writer._topics) <= 5
         assert (await producer.send_and_wait("t", b"w")).offset == 1
 
 
