@@ -12,11 +12,13 @@ from bench.headline.meter import Meter, Sample
 from bench.headline.records import CHUNK, Record
 from bench.stats import latency_ms
 from bench.transactions.job import CopyJob, verify_copy
-from bench.transactions.plan import AT_LEAST_ONCE_ACTIONS, COMMIT_SECONDS
+from bench.transactions.plan import AT_LEAST_ONCE_ACTIONS, BULK_ACTIONS, COMMIT_SECONDS
 
 _TIMEOUT_SECONDS = 60
 _LOW_LATENCY = {"linger.ms": 0, "socket.nagle.disable": True, "retry.backoff.ms": 1}
 _THROUGHPUT = {"delivery.report.only.error": True, "retry.backoff.ms": 1}
+_SKEWED_INPUT = {"fetch.wait.max.ms": 50}
+"""A fetch for only the finished partitions could otherwise delay the others by 500 ms."""
 
 
 def measure(job: CopyJob, meter: Meter) -> Sample:
@@ -91,7 +93,7 @@ def _copy(job: CopyJob, name: str, meter: Meter, durations: list[float]) -> tupl
         durations.append(time.perf_counter() - begin)
         return count
 
-    with closing(_consumer(job, name, {})) as consumer:
+    with closing(_consumer(job, name, _SKEWED_INPUT if job.action in BULK_ACTIONS else {})) as consumer:
         consumer.subscribe([job.topic])
         count = copy_and_commit(1)  # joins the group, so it is not timed
         durations.pop()
