@@ -64,6 +64,7 @@ LINTED := flyq tests bench deploy examples tools
 
 # Installing also compiles the accelerator, where a C compiler exists.
 BUILD_INPUTS := $(VENV)/.installed-build $(shell find flyq -name '*.pyx' -o -name '*.px[di]')
+BUILD_INPUTS += $(wildcard $(patsubst %.pxd,%.py,$(filter %.pxd,$(BUILD_INPUTS))))
 INSTALL := --no-print-directory -j2 install-accelerator install-packages
 # Tests get a less optimized accelerator, which compiles faster. The newest Python shares its build with the wheel.
 INSTALL_FOR_TESTS := $(INSTALL) FLYQ_NO_EXTENSIONS= $(if $(filter newest,$(PYTHON)),,ACCELERATOR_OPTIONS=--quick)
@@ -263,4 +264,4 @@ $(VENV)/.installed-release: $(VENV)/.installed-build
 clean:
 	rm -rf $(VENV) dist build .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache tests/fuzz/corpus
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
-	find flyq -name '*.so' -delete
+	find flyq \( -name '*.so' -o -name '*.so.sources' \) -delete

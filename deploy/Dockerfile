@@ -29,7 +29,7 @@ RUN FLYQ_COMPILE=$COMPILE /opt/build/bin/pip wheel --no-deps --no-build-isolatio
         $(if [ -n "$DIST" ]; then echo --only-binary :all: --find-links $DIST flyq; else echo .; fi) \
     && /opt/build/bin/pip --python /opt/flyq install --no-cache-dir --no-index --find-links /wheels 'flyq[fast,schema,cloud]' \
     && /opt/flyq/bin/flyq --version && cat deploy/healthcheck.py > /opt/flyq/healthcheck.py
-RUN [ -z "$DIST" ] || /opt/flyq/bin/python -I -c 'import flyq.host._compiled' \
+RUN [ -z "$DIST" ] || /opt/flyq/bin/python -I -c 'from flyq.host import accelerator; assert accelerator.ENABLED' \
     || { echo "$DIST has no wheel with the accelerator for $(python3 --version) on this platform" >&2; exit 1; }
 RUN [ "$COMPILE" = 0 ] || /opt/flyq/bin/python -I -c 'import flyq_core__mypyc' \
     || { echo "the wheel lacks the compiled core; use one from make release, or set COMPILE=0" >&2; exit 1; }

@@ -1,8 +1,8 @@
 """Which modules of FlyQ run. The build is chosen once, when `flyq` is imported, and each module runs once.
 
-A compiled wheel has an extension beside the source of each module in `flyq/host/compiled_modules.py`, and Python
-prefers the extension. `FLYQ_NO_EXTENSIONS=1` reverses that preference for the whole package, because compiled modules
-work only with each other.
+An extension lies beside the source of each module of the accelerator, and in a compiled wheel also of each module in
+`flyq/host/compiled_modules.py`. Python prefers the extension. `FLYQ_NO_EXTENSIONS=1` reverses that preference for the
+whole package, because compiled modules work only with each other.
 """
 
 from __future__ import annotations
@@ -13,13 +13,29 @@ from importlib import machinery
 from types import ModuleType
 
 _PACKAGE = os.path.dirname(__file__)
-_LIBRARY = os.path.join(os.path.dirname(_PACKAGE), f"flyq_core__mypyc{machinery.EXTENSION_SUFFIXES[0]}")
+_SUFFIX = machinery.EXTENSION_SUFFIXES[0]
+_LIBRARY = os.path.join(os.path.dirname(_PACKAGE), f"flyq_core__mypyc{_SUFFIX}")
 
 NO_EXTENSIONS = os.environ.get("FLYQ_NO_EXTENSIONS", "") not in ("", "0")
 HAS_GIL: bool = getattr(sys, "_is_gil_enabled", lambda: True)()
 """The extensions rely on the GIL. Importing one would enable it for the whole program, or crash with PYTHON_GIL=0."""
 _HAS_CORE = os.path.exists(_LIBRARY)
+_HAS_ACCELERATOR = os.path.exists(os.path.join(_PACKAGE, "host", f"buffers{_SUFFIX}"))
+"""Either all of its modules are built or none is."""
 COMPILED_CORE = _HAS_CORE and HAS_GIL and not NO_EXTENSIONS
+
+
+def _accelerator_problem() -> str | None:
+    if NO_EXTENSIONS:
+        return "FLYQ_NO_EXTENSIONS is set"
+    if not HAS_GIL:
+        return "it needs the GIL; to use it, set PYTHON_GIL=1"
+    if not _HAS_ACCELERATOR:
+        return "it was not built; install a C compiler and the Python headers, then reinstall FlyQ"
+    return None
+
+
+ACCELERATOR_PROBLEM = _accelerator_problem()
 
 _INTEGRATIONS = frozenset((
     "flyq.cli.outbox", "flyq.client.backup.object_storage", "flyq.client.tracing.spans",
@@ -120,6 +136,6 @@ def keep_modules() -> None:
 
 def select_modules() -> None:
     """Make later imports load the selected build."""
-    if _HAS_CORE and not COMPILED_CORE:
+    if _HAS_ACCELERATOR and ACCELERATOR_PROBLEM:
         # Unlike a finder in `sys.meta_path`, this also applies under import hooks that search the path themselves.
         sys.path_hooks.insert(0, _source_first)

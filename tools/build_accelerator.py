@@ -1,4 +1,4 @@
-"""Compile the package's `.pyx` files.
+"""Compile the accelerator with Cython: each `.py` file that has a `.pxd` file beside it, and each `.pyx` file.
 
 As a Hatch build hook, this falls back to a pure Python wheel if compilation fails, unless `FLYQ_REQUIRE_EXTENSIONS=1`.
 With `FLYQ_COMPILE=1`, it runs `build_core.py` instead. It uses a cache only if `FLYQ_BUILD_CACHE` names one.
@@ -12,11 +12,13 @@ import argparse
 import contextlib
 import importlib.metadata
 import os
+import re
 import shutil
 import subprocess
 import sys
 import sysconfig
 import tempfile
+import zlib
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +28,11 @@ ROOT = Path(__file__).resolve().parents[1]
 sys.path.append(str(ROOT / "tools"))  # Hatch loads this file by its path
 
 from build_cache import VARIABLE, BuildCache, default_directory, digest, toolchain  # noqa: E402
+
+SUFFIX = sysconfig.get_config_var("EXT_SUFFIX")
+CHECKSUMS = Path(f"flyq/_accelerator{SUFFIX}.sources")  # read by `flyq/host/checkout.py`
+PRIMITIVES = Path("flyq/host/raw.py")  # never compiled: its `.pxd` defines the same names in C
+DIRECTIVES = {"auto_pickle": False}
 
 
 def is_set(variable: str) -> bool:
@@ -38,7 +45,7 @@ def compile_modules(work: Path, cache: BuildCache, *, quick: bool = False) -> di
     With `quick`, optimize less, unless the cache has the fully optimized module.
     """
     keys, tools = _copy_sources(work), toolchain()
-    modules = {source: source.with_suffix(sysconfig.get_config_var("EXT_SUFFIX")) for source in keys}
+    modules = {source: source.with_suffix(SUFFIX) for source in keys}
     levels = ["-O2", "-O1"] if quick else ["-O2"]
     with contextlib.chdir(work):  # relative paths keep the build directory out of the modules
         missing = {
@@ -55,18 +62,46 @@ def compile_modules(work: Path, cache: BuildCache, *, quick: bool = False) -> di
     return {work / module: module for module in modules.values()}
 
 
+def find_modules(root: Path) -> list[Path]:
+    """Return the source of each module, relative to `root`."""
+    declared = [path.with_suffix(".py") for path in root.glob("flyq/**/*.pxd")]
+    paths = {path.relative_to(root) for path in (*root.glob("flyq/**/*.pyx"), *declared) if path.exists()}
+    return sorted(paths - {PRIMITIVES})
+
+
+def find_inputs(root: Path) -> list[Path]:
+    """Return every file that Cython reads, relative to `root`."""
+    return sorted([*find_modules(root), *(path.relative_to(root) for path in root.glob("flyq/**/*.px[di]"))])
+
+
+def inputs_of(source: Path, texts: dict[Path, bytes]) -> list[Path]:
+    """Return a module's source and the files among `texts` that it cimports or includes, also indirectly."""
+    found, waiting = set(), [source, source.with_suffix(".pxd")]
+    while waiting:
+        if (path := waiting.pop()) in found or path not in texts:
+            continue
+        found.add(path)
+        text = texts[path].decode()
+        waiting += [Path(os.path.normpath(path.parent / name)) for name in re.findall(r'(?m)^include "(.+)"', text)]
+        for package, names in re.findall(r"(?m)^(?:from (\S+) )?cimport (\([^)]*|.+)", text):
+            for name in ("", *re.findall(r"[\w.]+", names)):
+                waiting.append(Path(f"{package}.{name}".strip(".").replace(".", "/") + ".pxd"))
+    return sorted(found)
+
+
 def _copy_sources(work: Path) -> dict[Path, str]:
-    """Return a hash of the inputs of each `.pyx` file. An edit during the build cannot change the copies."""
-    paths = sorted([*ROOT.glob("flyq/**/*.pyx"), *ROOT.glob("flyq/**/*.px[di]")])
-    texts = {path.relative_to(ROOT): path.read_bytes() for path in paths}
+    """Return a hash of the inputs of each module. An edit during the build cannot change the copies."""
+    texts = {path: (ROOT / path).read_bytes() for path in find_inputs(ROOT)}
     for path, text in texts.items():
         (work / path).parent.mkdir(parents=True, exist_ok=True)
         (work / path).write_bytes(text)
         for package in path.parents[:-1]:
             (work / package / "__init__.py").touch()
-    included = [(path, text) for path, text in texts.items() if path.suffix != ".pyx"]
-    common = digest(importlib.metadata.version("cython"), Path(__file__).read_bytes(), included)
-    return {path: digest(common, path, text) for path, text in texts.items() if path.suffix == ".pyx"}
+    common = digest(importlib.metadata.version("cython"), Path(__file__).read_bytes())
+    return {
+        source: digest(common, source, [(path, texts[path]) for path in inputs_of(source, texts)])
+        for source in find_modules(work)
+    }
 
 
 def _check_compiler() -> None:
@@ -82,7 +117,7 @@ def _translate(keys: dict[Path, str], cache: BuildCache) -> None:
 
     for source, key in keys.items():
         if not cache.restore(key, source.with_suffix(".c")):
-            cythonize(str(source), language_level=3, quiet=True)
+            cythonize(str(source), language_level=3, quiet=True, compiler_directives=DIRECTIVES)
             cache.store(key, source.with_suffix(".c"))
 
 
@@ -139,6 +174,19 @@ def install(modules: dict[Path, Path], root: Path) -> None:
         os.replace(shutil.copy(built, f"{target}.new"), target)
 
 
+def install_in_place(modules: dict[Path, Path], work: Path) -> None:
+    """Replace the checkout's extensions with those built in `work`, and record what they were built from."""
+    if not modules:
+        return
+    install(modules, ROOT)
+    for path in ROOT.glob(f"flyq/**/*{SUFFIX}"):
+        if path.relative_to(ROOT) not in modules.values():
+            path.unlink()
+    lines = [f"{zlib.crc32((work / path).read_bytes())} {path.as_posix()}\n" for path in find_inputs(work)]
+    (work / CHECKSUMS).write_text("".join(lines))
+    install({work / CHECKSUMS: CHECKSUMS}, ROOT)
+
+
 class AcceleratorHook(BuildHookInterface):
     """Add the compiled modules to a wheel, or to the source tree for an editable install."""
 
@@ -152,7 +200,7 @@ class AcceleratorHook(BuildHookInterface):
         work, cache = Path(self._work.name), BuildCache(default_directory() if VARIABLE in os.environ else "")
         modules = compile_with_core(work, cache, self.dependencies()) if core else compile_if_possible(work, cache)
         if version == "editable":
-            install(modules, ROOT)
+            install_in_place(modules, work)
         elif modules:
             build_data.update(pure_python=False, infer_tag=True)
             build_data["force_include"].update({str(built): str(relative) for built, relative in modules.items()})
@@ -169,4 +217,8 @@ if __name__ == "__main__":
     options = parser.parse_args()
     build = compile_if_possible if options.optional else compile_modules
     with tempfile.TemporaryDirectory(prefix="flyq-build-") as directory:
-        install(build(Path(directory), BuildCache(default_directory()), quick=options.quick), options.output or ROOT)
+        modules = build(Path(directory), BuildCache(default_directory()), quick=options.quick)
+        if options.output:
+            install(modules, options.output)
+        else:
+            install_in_place(modules, Path(directory))

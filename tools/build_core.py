@@ -47,7 +47,7 @@ MYPY_OPTIONS = [
 
 def copy_source(work: Path) -> None:
     """Copy the package and the visible types to `work`, so that an edit during the build cannot mix two versions."""
-    ignored = shutil.ignore_patterns("__pycache__", "*.so", "*.pyd")
+    ignored = shutil.ignore_patterns("__pycache__", "*.so", "*.pyd", "*.sources")
     for directory in ("flyq", "types", "runtime"):
         shutil.rmtree(work / directory, ignore_errors=True)
     shutil.copytree(ROOT / "flyq", work / "flyq", ignore=ignored)

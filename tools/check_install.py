@@ -24,17 +24,22 @@ README_ADDRESS = "localhost:7171"
 TIMEOUT_SECONDS = 120
 
 
+def require_compiled(name: str) -> None:
+    if not importlib.import_module(name).__file__.endswith(".so"):
+        sys.exit(f"{name} is not compiled")
+
+
 def check_accelerator() -> None:
     if not accelerator.ENABLED:
         sys.exit(f"the accelerator is missing: {accelerator.UNAVAILABLE}")
-    for source in sorted((ROOT / "flyq").rglob("*.pyx")):
-        importlib.import_module(".".join(source.relative_to(ROOT).with_suffix("").parts))
+    declared = [path for path in ROOT.glob("flyq/**/*.pxd") if path.with_suffix(".py").exists() and path.stem != "raw"]
+    for source in sorted([*declared, *ROOT.glob("flyq/**/*.pyx")]):
+        require_compiled(".".join(source.relative_to(ROOT).with_suffix("").parts))
 
 
 def check_core() -> None:
     for name in compiled_modules.MODULES:
-        if not importlib.import_module(name).__file__.endswith(".so"):
-            sys.exit(f"{name} is not compiled")
+        require_compiled(name)
 
 
 def check_templates() -> None:

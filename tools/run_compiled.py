@@ -38,7 +38,7 @@ def current_wheel() -> Path:
     build = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
     included = [ROOT / name for name in build["targets"]["wheel"]["only-include"]]
     paths = [path for top in included for path in (top, *top.rglob("*"))]
-    package = [path for path in paths if path.suffix != ".so" and "__pycache__" not in path.parts]
+    package = [path for path in paths if path.suffix not in (".so", ".sources") and "__pycache__" not in path.parts]
     inputs = sorted(filter(Path.is_file, [*package, *ROOT.glob("tools/build_*.py"), ROOT / "pyproject.toml"]))
     flags = [os.environ.get(name) for name in ("CC", "CFLAGS", "LDFLAGS")]
     directory = WORK / "dist" / digest(sys.version, flags, [(path, path.read_bytes()) for path in inputs])

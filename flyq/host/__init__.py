@@ -2,14 +2,15 @@
 
 No other package accesses files or clocks, except two CLI modules that read user files.
 
-Start with the interfaces, `filesystem.py` and `clock.py`. `accelerator.py` selects compiled or Python implementations.
+Start with the interfaces, `filesystem.py` and `clock.py`. `raw.py` has the primitives of compiled modules.
 `concurrency/` has tasks and threads, `console/` the standard streams and signals, `children/` child processes, and
 `remote_store/` the store of tiered topics.
 """
 
 import time
 
-from flyq._build import keep_modules
+from flyq._build import ACCELERATOR_PROBLEM, keep_modules
+from flyq.host.checkout import require_current_build
 
 # Not checked in `flyq` itself: pytest imports that for the plugin, also in projects whose tests do not use FlyQ.
 if not hasattr(time, "clock_gettime"):
@@ -19,3 +20,5 @@ if not hasattr(time, "clock_gettime"):
     )
 
 keep_modules()
+if not ACCELERATOR_PROBLEM:
+    require_current_build()

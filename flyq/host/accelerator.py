@@ -1,30 +1,12 @@
-"""Whether the accelerator, a set of optional compiled modules, is in use.
+"""Whether the accelerator is in use: the modules that have a `.pxd` file, as Cython compiled them.
 
-Each `_name.pyx` in the package replaces per-record loops of a Python module beside it, with equivalent results.
-Either all of these modules are built or none is. `FLYQ_NO_EXTENSIONS=1` selects the Python implementations.
+Without it, the same source runs interpreted. Use this module only to report the build and to estimate costs.
 """
 
 from __future__ import annotations
 
-import importlib
-
 from flyq import _build
 
-
-def _unavailable() -> str | None:
-    if _build.NO_EXTENSIONS:
-        return "FLYQ_NO_EXTENSIONS is set"
-    if not _build.HAS_GIL:
-        return "it needs the GIL; to use it, set PYTHON_GIL=1"
-    try:
-        importlib.import_module("flyq.host._compiled")
-    except ModuleNotFoundError:
-        return "it was not built; install a C compiler and the Python headers, then reinstall FlyQ"
-    except ImportError as error:
-        return f"it cannot be loaded: {error}"
-    return None
-
-
-UNAVAILABLE = _unavailable()
+UNAVAILABLE = _build.ACCELERATOR_PROBLEM
 """Why the accelerator is not in use, or None."""
 ENABLED = UNAVAILABLE is None

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import msgspec
 
-from flyq.host import accelerator
+from flyq.host import accelerator, buffers
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB
 from flyq.protocol.frame import FRAME_SIZE, FrameHeader, check_frame_crc, parse_frame_header
 
 if accelerator.ENABLED:
-    from flyq.host import _compiled
     from flyq.protocol import _assembler
 
 RECEIVE_BUFFER = 256 * KIB
@@ -70,7 +69,7 @@ def needs_own_buffer(size: int, received: int, shared: memoryview) -> bool:
 
 def frame_buffer(size: int, start: Buffer) -> memoryview:
     """Return a buffer for a frame that begins with `start`. The rest is not cleared, so it must be received in full."""
-    view = memoryview(_compiled.uninitialized(size) if accelerator.ENABLED else bytearray(size))
+    view = memoryview(buffers.uninitialized(size))
     view[: len(start)] = start
     return view
 

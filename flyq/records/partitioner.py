@@ -11,7 +11,6 @@ Test vectors (key, hash, partition out of 6):
 
 from __future__ import annotations
 
-import struct
 import zlib
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -22,8 +21,9 @@ from typing import Protocol, TypeAlias
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.host import accelerator
 from flyq.model.registry import Registry
+from flyq.records.key_hashes import fnv1a as fnv1a
+from flyq.records.key_hashes import murmur2 as murmur2
 
 
 class Partitioner(Protocol):
@@ -105,35 +105,6 @@ class RoundRobin(KeyHash):
 
     def for_keys(self, keys: Sequence[bytes], count: int) -> Sequence[int]:
         return [self.for_keyless(count) for _ in keys]
-
-
-def python_murmur2(key: bytes) -> int:
-    """Return the 32-bit MurmurHash2 of `key` with Kafka's seed, without its sign bit."""
-    factor, mask = 0x5BD1E995, 0xFFFFFFFF
-    words, rest = divmod(len(key), 4)
-    state = 0x9747B28C ^ len(key)
-    for word in struct.unpack_from(f"<{words}I", key):
-        mixed = word * factor & mask
-        state = (state * factor ^ (mixed ^ mixed >> 24) * factor) & mask
-    if rest:
-        state = (state ^ int.from_bytes(key[-rest:], "little")) * factor & mask
-    state = (state ^ state >> 13) * factor & mask
-    return (state ^ state >> 15) & 0x7FFFFFFF
-
-
-def python_fnv1a(key: bytes) -> int:
-    """Return the unsigned 32-bit FNV-1a hash of `key`."""
-    state = 0x811C9DC5
-    for byte in key:
-        state = (state ^ byte) * 0x01000193 & 0xFFFFFFFF
-    return state
-
-
-if accelerator.ENABLED:
-    from flyq.records import _key_hashes
-
-murmur2 = _key_hashes.murmur2 if accelerator.ENABLED else python_murmur2
-fnv1a = _key_hashes.fnv1a if accelerator.ENABLED else python_fnv1a
 
 
 def fnv1a_absolute(key: bytes) -> int:

@@ -19,6 +19,7 @@ import pytest
 from flyq.version import __version__
 from tests.support.deployment.distributions import distributions
 from tools import release
+from tools.build_accelerator import find_modules
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
@@ -87,7 +88,7 @@ def test_the_wheel_has_the_accelerator_where_a_compiler_exists(dist: Path, insta
     [wheel] = dist.glob("*.whl")
     assert not wheel.name.endswith("-any.whl")
     compiled = {name.partition(".")[0] for name in zipfile.ZipFile(wheel).namelist() if name.endswith(".so")}
-    assert compiled == {str(path.relative_to(ROOT).with_suffix("")) for path in (ROOT / "flyq").rglob("*.pyx")}
+    assert compiled == {str(path.with_suffix("")) for path in find_modules(ROOT)}
     assert accelerator_state(installed / "bin" / "python") == accelerator_state(sys.executable) == "None"
     monkeypatch.setenv("FLYQ_NO_EXTENSIONS", "1")
     assert accelerator_state(installed / "bin" / "python") == "FLYQ_NO_EXTENSIONS is set"

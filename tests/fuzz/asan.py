@@ -14,7 +14,7 @@ from itertools import chain, islice
 from pathlib import Path
 from random import Random
 
-from flyq.host import accelerator
+from flyq.host import accelerator, buffers
 from tests.fuzz.checks import feed
 from tests.fuzz.mutate import Mutator
 from tests.fuzz.target import Target
@@ -56,7 +56,8 @@ def fuzz(target: Target, seed: int, inputs: int | None, seconds: float) -> None:
 def build_and_run(library: str, arguments: list[str]) -> int:
     """Run this module again, on a copy of the package with instrumented modules."""
     with tempfile.TemporaryDirectory(prefix="flyq-asan-") as work:
-        shutil.copytree(ROOT / "flyq", Path(work, "flyq"), ignore=shutil.ignore_patterns("*.so", "*.pyc.*"))
+        ignored = shutil.ignore_patterns("*.so", "*.sources", "*.pyc.*")
+        shutil.copytree(ROOT / "flyq", Path(work, "flyq"), ignore=ignored)
         build = [sys.executable, ROOT / "tools/build_accelerator.py", "--output", work]
         subprocess.run(build, env=os.environ | {"CC": "gcc", "CFLAGS": CFLAGS}, check=True)
         environment = os.environ | {
@@ -86,7 +87,7 @@ def main() -> int:
     if not options.instrumented:
         return build_and_run(runtime() or parser.error("GCC with libasan is not installed"), sys.argv[1:])
     assert accelerator.ENABLED, accelerator.UNAVAILABLE
-    assert b"__asan_init" in Path(sys.modules["flyq.records._decode"].__file__).read_bytes()
+    assert b"__asan_init" in Path(buffers.__file__).read_bytes()
     print(f"seed {options.seed}", flush=True)
     for target in SANITIZED:
         fuzz(target, options.seed, options.inputs, options.seconds / len(SANITIZED))

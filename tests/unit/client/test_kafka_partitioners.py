@@ -10,17 +10,12 @@ from aiokafka.partitioner import DefaultPartitioner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flyq.records.partitioner import PARTITIONERS, fnv1a, murmur2, python_fnv1a, python_murmur2
+from flyq.records.partitioner import PARTITIONERS, murmur2
 
 
 @given(st.binary(max_size=40))
-def test_both_murmur2_implementations_match_aiokafka(key: bytes) -> None:
-    assert murmur2(key) == python_murmur2(key) == DefaultPartitioner()(key, range(2**31), [])
-
-
-@given(st.binary(max_size=40))
-def test_both_fnv1a_implementations_agree(key: bytes) -> None:
-    assert fnv1a(key) == python_fnv1a(key)
+def test_murmur2_matches_aiokafka(key: bytes) -> None:
+    assert murmur2(key) == DefaultPartitioner()(key, range(2**31), [])
 
 
 @pytest.mark.parametrize(

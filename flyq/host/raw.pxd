@@ -1,0 +1,141 @@
+"""The meaning in C of the names in `raw.py`, which is itself never compiled."""
+
+from cpython.buffer cimport PyBUF_READ
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_GET_SIZE
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.memoryview cimport PyMemoryView_FromMemory, PyMemoryView_GET_BUFFER
+from cpython.object cimport PyObject
+from cpython.ref cimport Py_INCREF
+from cpython.unicode cimport PyUnicode_DecodeUTF8
+from libc.stdint cimport int16_t, int32_t, int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcmp, memcpy
+from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
+
+from flyq.host._crc cimport crc_by_instruction, has_crc_instruction
+from flyq.host._prefetch cimport PREFETCH
+
+cdef extern from *:
+    """
+    static PyObject* fast_crc;
+    static int crc_support = -1;
+    #define HAS_CRC_INSTRUCTION() (crc_support < 0 ? (crc_support = has_crc_instruction()) : crc_support)
+    """
+    PyObject* fast_crc
+    bint HAS_CRC_INSTRUCTION()
+
+ctypedef int64_t i64
+ctypedef uint64_t u64
+ctypedef const uint8_t* Bytes
+ctypedef int64_t* Numbers
+
+cdef extern from "Python.h":
+    void* PyList_GET_ITEM(object items, Py_ssize_t index)
+    void PyObject_GC_UnTrack(void* instance)
+    int PyByteArray_Resize(object buffer, Py_ssize_t size) except -1
+
+
+cdef inline Bytes bytes_of(view) except? NULL:
+    if type(view) is not memoryview:
+        raise TypeError("expected a memoryview")
+    cdef Py_buffer* buffer = PyMemoryView_GET_BUFFER(view)
+    if buffer.ndim != 1 or buffer.itemsize != 1 or buffer.strides[0] != 1:
+        raise TypeError("expected a contiguous buffer of bytes")
+    return <Bytes>buffer.buf
+
+
+cdef inline Numbers numbers_of(bytearray buffer) noexcept:
+    return <Numbers>PyByteArray_AS_STRING(buffer)
+
+
+cdef inline i64 i16_at(Bytes data, i64 at) noexcept:
+    return <int16_t>(data[at] << 8 | data[at + 1])
+
+
+cdef inline i64 i32_at(Bytes data, i64 at) noexcept:
+    return <int32_t>(<uint32_t>data[at] << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3])
+
+
+cdef inline i64 u32_at(Bytes data, i64 at) noexcept:
+    return <uint32_t>i32_at(data, at)
+
+
+cdef inline i64 i64_at(Bytes data, i64 at) noexcept:
+    return <i64>(<u64>i32_at(data, at) << 32 | <uint32_t>i32_at(data, at + 4))
+
+
+cdef inline i64 little_i32_at(Bytes data, i64 at) noexcept:
+    return <int32_t>(<uint32_t>data[at + 3] << 24 | data[at + 2] << 16 | data[at + 1] << 8 | data[at])
+
+
+cdef inline i64 little_i64_at(Bytes data, i64 at) noexcept:
+    return <i64>(<u64>little_i32_at(data, at + 4) << 32 | <uint32_t>little_i32_at(data, at))
+
+
+cdef inline bytes bytes_at(Bytes data, i64 at, i64 size):
+    return PyBytes_FromStringAndSize(<const char*>data + at, size)
+
+
+cdef inline str text_at(Bytes data, i64 at, i64 size):
+    return PyUnicode_DecodeUTF8(<const char*>data + at, size, NULL)
+
+
+cdef inline bint are_equal(Bytes first, i64 first_at, Bytes second, i64 second_at, i64 size) noexcept:
+    return memcmp(first + first_at, second + second_at, size) == 0
+
+
+cdef inline void prefetch(Bytes data, i64 at, i64 size) noexcept:
+    cdef i64 line
+    for line in range(min((size >> 6) + 2, 8)):
+        PREFETCH(data + at + 64 * line)
+
+
+cdef inline void prefetch_item(list items, i64 index) noexcept:
+    if index < len(items):
+        prefetch(<Bytes>PyList_GET_ITEM(items, index), 0, 128)
+
+
+cdef inline i64 crc32c_at(Bytes data, i64 at, i64 size) except -1:
+    global fast_crc
+    if size <= 2048 and HAS_CRC_INSTRUCTION():  # above this, the vector code of fastcrc is faster
+        return crc_by_instruction(data + at, size)
+    if fast_crc == NULL:
+        from fastcrc.crc32 import iscsi
+        Py_INCREF(iscsi)
+        fast_crc = <PyObject*>iscsi
+    return (<object>fast_crc)(PyMemoryView_FromMemory(<char*>data + at, size, PyBUF_READ))
+
+
+cdef inline i64 crc32c(bytes data) except -1:
+    return crc32c_at(data, 0, len(data))
+
+
+cdef inline void untrack(instance) noexcept:
+    PyObject_GC_UnTrack(<void*>instance)
+
+
+cdef inline i64 wall_ms() noexcept:
+    cdef timespec now
+    clock_gettime(CLOCK_REALTIME, &now)
+    return <i64>now.tv_sec * 1000 + now.tv_nsec // 1000000
+
+
+cdef inline bytearray new_buffer(i64 size):
+    return PyByteArray_FromStringAndSize(NULL, size)
+
+
+cdef inline int put_byte(bytearray buffer, i64 at, i64 value) except -1:
+    if at >= PyByteArray_GET_SIZE(buffer):
+        PyByteArray_Resize(buffer, at + 1)
+    PyByteArray_AS_STRING(buffer)[at] = <char>value
+    return 0
+
+
+cdef inline int put_bytes(bytearray buffer, i64 at, const char* data, i64 size) except -1:
+    if at + size > PyByteArray_GET_SIZE(buffer):
+        PyByteArray_Resize(buffer, at + size)
+    memcpy(PyByteArray_AS_STRING(buffer) + at, data, size)
+    return 0
+
+
+cdef inline int extend(bytearray buffer, const char* data, i64 size) except -1:
+    return put_bytes(buffer, PyByteArray_GET_SIZE(buffer), data, size)
