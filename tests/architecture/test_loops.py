@@ -28,7 +28,7 @@ SUPERVISED = {
     "client/group/exactly_once.py: _commit_loop",
     "client/handlers/run.py: _finish",
     "client/group/rebalance.py: _release",
-    "client/group/passes.py: _confirm_all",
+    "client/handlers/unconfirmed.py: _confirm_all",
     "client/group/passes.py: _run_pass",
     "client/producer/final_flush.py: flush",
     "host/concurrency/tasks.py: _supervise",

@@ -2,10 +2,10 @@
 
 - The rules are in `runner.py`, and a record's states in `item.py`. They work alone, with one task per record. Change
   behavior there.
-- The runner holds a `Confirmation`, which decides when output counts as stored: with each attempt (`confirmation.py`),
-  at the commit (`confirm_at_commit.py`) or in a transaction (`exactly_once.py`).
-- `passes.py` and the compiled loop of `_runner.pyx` add speed. They deal with first attempts that succeed without
-  suspending, and give every other record back to the rules.
+- `unconfirmed.py` waits for the sends of first attempts, whose keys continue meanwhile. The runner's `Confirmation`
+  commits the finished records, alone (`confirmation.py`) or in a transaction with their output (`exactly_once.py`).
+- `passes.py` adds speed on the event loop, and `threads.py` in threads. They deal with first attempts that succeed,
+  and give every other record back to the rules.
 
 For a batch handler, `batch_runner.py` takes the place of `passes.py`.
 

@@ -1,5 +1,5 @@
 from collections import deque
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
@@ -21,15 +21,10 @@ class UnconfirmedStore(Store):
     def __init__(
         self,
         producer: Any,
-        columns: tuple[list[ConsumerRecord], list[Hashable], list[Unconfirmed]],
-        reserve: Callable[[Hashable], object],
+        records: list[ConsumerRecord],
+        sends: list[Unconfirmed],
         window: Window,
         below: list[tuple[object, str, int]],
-    ) -> None: ...
-
-class SendsStore(FinishedStore):
-    def __init__(
-        self, tracker: CommitTracker, unfinished: deque[int] | None, producer: Any, sends: list[Unconfirmed]
     ) -> None: ...
 
 class OutputStore(FinishedStore):

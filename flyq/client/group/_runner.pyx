@@ -82,10 +82,9 @@ cdef list limits_of(triples):
 cdef class Store:
     """Receives the successes of a loop."""
 
-    cdef bint reserves_keys
     cdef public bint is_in_order  # whether the queues that it was given still begin at the loop's record
 
-    cdef bint put(self, call, order_key, now) except -1:
+    cdef bint put(self, call, now) except -1:
         """Store the call's success and give it new `sends`, or change nothing and return False."""
         return False
 
@@ -103,7 +102,7 @@ cdef class FinishedStore(Store):
         self.tracker, self.is_in_order = tracker, unfinished is not None
         self.pop_oldest = unfinished.popleft if self.is_in_order else None
 
-    cdef bint put(self, call, order_key, now) except -1:
+    cdef bint put(self, call, now) except -1:
         record = RECORD.get(call)
         if self.is_in_order:
             COMMITTABLE.set(self.tracker, self.pop_oldest() + 1)
@@ -130,44 +129,22 @@ cdef inline object take_sends(call, target, now):
 
 
 @cython.final
-cdef class SendsStore(FinishedStore):
-    """Also appends each attempt's sends to `sends`, for a run that confirms them before its commits."""
-
-    cdef object target
-    cdef list sends
-
-    def __init__(self, tracker, unfinished, producer, sends):
-        FinishedStore.__init__(self, tracker, unfinished)
-        self.target, self.sends = producer, sends
-
-    cdef bint put(self, call, order_key, now) except -1:
-        self.sends.append(take_sends(call, self.target, now))
-        return FinishedStore.put(self, call, order_key, now)
-
-    cdef object producer(self, call):
-        return TrackedProducer(self.target, SENDS.get(call))
-
-
-@cython.final
 cdef class UnconfirmedStore(Store):
-    """Appends each attempt to `columns` and reserves its key, while no limit in `below` is reached."""
+    """Appends each attempt to `records` and `sends`, while no limit in `below` is reached."""
 
-    cdef object target, reserve, window
-    cdef list records, order_keys, sends, below
+    cdef object target, window
+    cdef list records, sends, below
 
-    def __init__(self, producer, columns, reserve, window, below):
-        self.target, self.reserve, self.window, self.below = producer, reserve, window, limits_of(below)
-        self.records, self.order_keys, self.sends = columns
-        self.reserves_keys = True
+    def __init__(self, producer, records, sends, window, below):
+        self.target, self.window, self.below = producer, window, limits_of(below)
+        self.records, self.sends = records, sends
 
-    cdef bint put(self, call, order_key, now) except -1:
+    cdef bint put(self, call, now) except -1:
         for limit in self.below:
             if (<Limit>limit).current() >= (<Limit>limit).value:
                 return False
         self.sends.append(take_sends(call, self.target, now))
         self.records.append(RECORD.get(call))
-        self.order_keys.append(order_key)
-        self.reserve(order_key)
         WINDOW_USED.add(self.window, 1)
         return True
 
@@ -197,7 +174,7 @@ cdef class OutputStore(FinishedStore):
         FinishedStore.__init__(self, tracker, unfinished)
         self.outputs, self.ready, self.max_bytes, self.keeps_records = outputs, ready, max_bytes, keeps_records
 
-    cdef bint put(self, call, order_key, now) except -1:
+    cdef bint put(self, call, now) except -1:
         record, sends = RECORD.get(call), SENDS.get(call)
         cdef int64_t size = len(record.value or b"") if self.keeps_records else 0
         # No Python code runs from these checks until the attempt is closed, so no thread can send in between.
@@ -211,7 +188,7 @@ cdef class OutputStore(FinishedStore):
         ON_LATE_SEND.set(sends, ON_LOST_OUTPUT.get(sends))
         if sent:
             self.add(record, tuple(sent), size)
-        FinishedStore.put(self, call, order_key, now)
+        FinishedStore.put(self, call, now)
         sends = BufferedSends(BUFFER.get(sends), producer=PRODUCER.get(sends), on_lost_output=ON_LOST_OUTPUT.get(sends))
         SENDS.set(call, sends)
         PyContextVar_Set(current_output, sends)
@@ -242,7 +219,7 @@ cdef class Loop:
 
     cdef readonly Store store
     cdef object handler, deserializer, owned, records, pop_record
-    cdef object cancelling, context, key_of, busy_keys, order_key
+    cdef object cancelling, context, key_of, busy_keys
     cdef str header
     cdef list unchanged
     cdef double deadline
@@ -262,7 +239,6 @@ cdef class Loop:
 
     async def run(self, call, result):
         """Await `result`, which the call's handler has returned, and then the handlers of further records."""
-        self.order_key = self.key_of(RECORD.get(call)) if self.store.reserves_keys else None
         while type(result) is CoroutineType or isawaitable(result):
             result = await result
             try:
@@ -290,19 +266,15 @@ cdef class Loop:
         for limit in self.unchanged:
             if (<Limit>limit).current() is not (<Limit>limit).value:
                 return False
-        record, order_key, started = self.records[0], None, <object>now
-        if self.store.reserves_keys or self.busy_keys:
-            order_key = self.key_of(record)
-            if order_key in self.busy_keys or order_key == self.order_key:
-                return False
+        record, started = self.records[0], <object>now
+        if self.busy_keys and self.key_of(record) in self.busy_keys:
+            return False
         for name, _ in HEADERS.get(record):
             if name == self.header:
                 return False
-        if not self.store.put(call, self.order_key, started):
+        if not self.store.put(call, started):
             return False
         self.count += 1
-        if self.store.reserves_keys:
-            self.order_key = order_key
         RECORD.set(call, self.pop_record())
         STARTED.set(call, started)
         if OFFSET.number(record) > HIGHEST_STARTED.number(self.owned):

@@ -52,8 +52,6 @@ class Committer:
     ) -> None:
         self.redirect: Callable[[], Awaitable[None]] | None = None
         """During `run(exactly_once=...)`, `commit` calls this instead, because only transactions may commit offsets."""
-        self.confirm_output: Callable[[], Awaitable[FlyqError | None]] | None = None
-        """During `run(confirm="commit")`, every commit waits for this first, and fails with the error that it gives."""
         self.refusal: FlyqError | None = None
         """If set, commits fail with this error, because a transaction that commits the offsets has no outcome yet."""
         self._cluster = cluster
@@ -78,18 +76,6 @@ class Committer:
             return {}
         if self.refusal is not None:
             return dict.fromkeys(offsets, self.refusal)
-        if self.confirm_output is not None and (error := await self.confirm_output()) is not None:
-            await self._commit_starts(offsets)
-            return dict.fromkeys(offsets, error)
-        return await self._submit(offsets)
-
-    async def _commit_starts(self, partitions: Iterable[AssignedPartition]) -> None:
-        """Commit where reading began in those without an offset, whose next owner could start at the log end."""
-        await self.wait_until_idle()
-        if starts := _starts_of(partitions):
-            await self._submit(starts)
-
-    async def _submit(self, offsets: CommitOffsets) -> Outcome:
         for owned, offset in offsets.items():
             as_commit_partition(owned.key, offset, None)  # validate now, so that the caller gets any error
         self._next_offsets.update(offsets)

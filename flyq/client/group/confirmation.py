@@ -1,19 +1,16 @@
-"""When the output of a run counts as stored, so that the offsets of its input may be committed.
+"""How a run stores its outcomes and commits them.
 
-A `Runner` holds one `Confirmation`. This class implements `confirm="attempt"`, and its subclasses are in
-`confirm_at_commit.py` and `exactly_once.py`. They use only the part of the runner that `Run` names.
+A `Runner` holds one `Confirmation`. Its subclass in `exactly_once.py` writes output and offsets in transactions. They
+use only the part of the runner that `Run` names.
 """
 
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.throttling import throttled_until
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.session import GroupSession
 from flyq.client.handlers.attempts import Attempts
@@ -24,7 +21,6 @@ from flyq.client.handlers.settings import RunSettings
 from flyq.client.records import ConsumerRecord
 from flyq.host import accelerator
 from flyq.model.errors import ClientClosed, FlyqError
-from flyq.protocol.apis import PRODUCE
 
 if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.group import _runner
@@ -83,7 +79,7 @@ class ConfirmationInputs(NamedTuple):
 
 
 class Confirmation:
-    """An attempt succeeds only once its sends are stored, so every finished record may be committed."""
+    """A record is finished only once its sends are stored, so every finished record may be committed."""
 
     def __init__(self, inputs: ConfirmationInputs) -> None:
         self._run = inputs.run
@@ -103,9 +99,6 @@ class Confirmation:
         """End the run, and commit none of the records that are in flight."""
         self._run.abandon(error)
 
-    async def wait_for_output(self) -> None:
-        """After the last handler of a stopping run, use the rest of the shutdown timeout to store output."""
-
     async def end(self, commit_seconds: float) -> None:
         """Make the last commit."""
         try:
@@ -122,10 +115,6 @@ class Confirmation:
     def check_room(self) -> bool:
         """Return whether there is room for the output of more records. If not, hasten its confirmation."""
         return True
-
-    def room_to_start(self) -> int:
-        """Return how many more records may start. After 0, `Run.poll_and_dispatch` is called when there is room."""
-        return sys.maxsize
 
     def is_full_of_early_output(self) -> bool:
         """Whether output that waits for earlier records keeps every partition from being polled."""
@@ -145,27 +134,12 @@ class Confirmation:
     ) -> None:
         await self._dead_letters.send(record, attempts, failure)
 
-    def on_progress(self) -> None:
-        """Note that attempts may have succeeded."""
-
     # -- passes ----------------------------------------------------------------------------------------------
 
     def rest_of_series(self, tracker: CommitTracker, call: Call, series: Series) -> Series:
         """Return the series with which `call` continues after a success."""
         return series
 
-    def new_store(self, tracker: CommitTracker, call: Call) -> _runner.Store | None:
-        """Return where the compiled loop puts successes, or None if each must wait for its sends."""
-        if self._settings.producer is not None:
-            return None
+    def new_store(self, tracker: CommitTracker, call: Call) -> _runner.Store:
+        """Return where the compiled loop puts successes that need no confirmation."""
         return _runner.FinishedStore(tracker, tracker.in_order_from(call.record.offset))
-
-
-def connections_of(cluster: Cluster) -> list[Connection]:
-    return list(filter(None, map(cluster.ready_connection, cluster.cache.brokers)))
-
-
-def writable_at(cluster: Cluster) -> float:
-    """Return when the quota allows the next write. An acknowledgement does not wait for its throttle time."""
-    now = asyncio.get_running_loop().time()
-    return max([now, *(throttled_until(each, PRODUCE) for each in connections_of(cluster))])

@@ -8,6 +8,8 @@ from enum import IntEnum, auto
 import msgspec
 
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.handlers.call import Sends
+from flyq.client.handlers.failure import Failure
 from flyq.client.handlers.outages import Outage
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import FlyqError
@@ -19,13 +21,13 @@ class State(IntEnum):  # hashed much faster than an `Enum`
     QUEUED = auto()
     """In the scheduler, it waits for the earlier records of its key and for a place in `concurrency`."""
     WAITING = auto()
-    """No attempt is in progress, as during a backoff. It keeps its place, unless it has been `UNCONFIRMED`."""
+    """No attempt is in progress, as during a backoff. It keeps its place."""
     RUNNING = auto()
     """Its attempt is in progress, or the dead letter after that. The time counts towards `max_poll_interval_ms`."""
-    UNCONFIRMED = auto()
-    """Its first attempt has returned and waits for its sends, without a place."""
     SUSPENDED = auto()
     """It waits for its `RetryAfter` delay, or for its dead letter under `flyq worker`, without a place."""
+    UNCONFIRMED = auto()
+    """Its first attempt has returned, and `UnconfirmedRecords` waits for its sends. Its key is free."""
     FINISHED = auto()
     """It has succeeded, or its dead letter is written. Only this state lets a commit pass the record."""
     SPLIT = auto()
@@ -49,6 +51,10 @@ class Item(msgspec.Struct, eq=False):
         successor: The task that took the record over for a retry, or from one that waits for a hung handler.
         outage: The outage that has failed its latest attempt.
         uncounted: The number of attempts that do not count, because `Retry.outage_on` names their errors.
+        sends: What its `UNCONFIRMED` attempt has sent.
+        failure: Why the sends of its unconfirmed attempt were not stored, until its task acts on that.
+        overtaken: Earlier records of its key that must be handled again, because a send of the first has failed. This
+            record then follows them again, and its attempt does not count.
     """
 
     owned: AssignedPartition
@@ -61,6 +67,9 @@ class Item(msgspec.Struct, eq=False):
     successor: asyncio.Task[None] | None = None
     outage: Outage | None = None
     uncounted: int = 0
+    sends: Sends | None = None
+    failure: Failure | None = None
+    overtaken: list[Item] | None = None
 
     @property
     def attempt_number(self) -> int:

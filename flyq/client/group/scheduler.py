@@ -22,15 +22,13 @@ class KeyedScheduler(Generic[T]):
     def __init__(self, concurrency: int) -> None:
         self._concurrency = concurrency
         self._queues: dict[Hashable, deque[T] | None] = {}
-        """A reserved key has None until an item is added, because a deque is slow to create."""
+        """An occupied key has None until an item is added, because a deque is slow to create."""
         self._ready: ReadyKeys = deque()
         self._running_keys: set[Hashable] = set()
         self.waiting = 0
         """The number of queued items that have not started."""
         self.keys = self._queues.keys()
         """A live view of the keys with unfinished items."""
-        self.reserve: Callable[[Hashable], object] = self._queues.setdefault
-        """Like `occupy`, for an item that does not count towards `concurrency`."""
 
     @property
     def running_count(self) -> int:
@@ -52,26 +50,23 @@ class KeyedScheduler(Generic[T]):
         """Stop counting the key's running item towards `concurrency`. The key's later items still wait for it."""
         self._running_keys.discard(order_key)
 
-    def has_slot(self, order_key: Hashable) -> bool:
-        return order_key in self._running_keys
-
-    def advance_reserved(self, order_keys: Iterable[Hashable]) -> list[T]:
-        """Finish the items of reserved keys, and return the next item of each key. Such a key stays reserved."""
-        queues, following = self._queues, []
-        if not self.waiting:
-            deque(map(queues.pop, order_keys), maxlen=0)  # faster than the loop
-            return []
-        for order_key in order_keys:
-            if queue := queues.pop(order_key):
-                queues[order_key] = queue
-                following.append(queue.popleft())
-        self.waiting -= len(following)
-        return following
-
     def occupy(self, order_key: Hashable) -> None:
-        """Mark the key as running an item that started without `take`. The key must be unused, or reserved for it."""
-        self.reserve(order_key)
+        """Mark an unused key as running an item that started without `take`."""
+        self._queues[order_key] = None
         self._running_keys.add(order_key)
+
+    def take_waiting(self, order_key: Hashable, may_take: Callable[[T], bool]) -> list[T]:
+        """Remove the items behind the key's running item, if all of them may be taken."""
+        if not (queue := self._queues[order_key]) or not all(map(may_take, queue)):
+            return []
+        self._queues[order_key] = None
+        self.waiting -= len(queue)
+        return list(queue)
+
+    def peek_after(self, order_key: Hashable) -> T | None:
+        """Return the item that `take` would give if the key's running item were done. Keys must take turns."""
+        queue = self._queues[self._ready[0] if self._ready else order_key]  # type: ignore[index]
+        return queue[0] if queue else None
 
     def add(self, order_key: Hashable, item: T) -> None:
         if order_key in self._queues:
@@ -82,7 +77,9 @@ class KeyedScheduler(Generic[T]):
         self.waiting += 1
 
     def add_next(self, order_key: Hashable, items: list[T]) -> None:
-        """Queue items directly behind the key's running item."""
+        """Queue items before the key's other queued items, and behind its running one."""
+        if order_key not in self._queues:
+            self._ready.append(order_key)
         self._queue(order_key).extendleft(reversed(items))
         self.waiting += len(items)
 

@@ -12,7 +12,7 @@ import inspect
 import os
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from math import inf
@@ -24,10 +24,9 @@ from flyq.client.events import log
 from flyq.client.handlers.call import Call, Caller, Series, current_call
 from flyq.client.handlers.callers import ThreadCaller, direct_caller, executor_caller, exit_fork
 from flyq.client.handlers.failure import ExecutorFailed, Failure, assess
-from flyq.client.handlers.sends import TrackedSends, Unconfirmed, close_stored
+from flyq.client.handlers.sends import TrackedSends, Unconfirmed
 from flyq.client.handlers.settings import RunSettings, Supervision
 from flyq.client.handlers.signature import checked_handler
-from flyq.client.handlers.window import Window
 from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
@@ -66,10 +65,8 @@ class Attempts:
         make: Makes an attempt, and returns its failure or None. It raises `Abandoned`, `ExecutorFailed`, or an
             exception that must end the run. It may continue with the attempts of a `Series`, which must reuse a call
             that is in `running`. The outcome is then that of the last attempt.
-        can_defer: Whether a call may set `may_defer`. A span must stay open until the outcome is known.
+        can_defer: Whether a call may set `may_defer`.
         series_handler: The handler, if a `Call.fast_path` may call it.
-        finished_sends: With `confirm="commit"`, an attempt succeeds by adding its sends here, for the run to confirm.
-        window: Limits the unconfirmed attempts.
         running: The attempts in progress, including hung ones.
         hung: The hung calls.
         starved: The number of calls that have waited for a thread or the decoder for a whole time limit.
@@ -102,12 +99,7 @@ class Attempts:
         # The run's context already describes a first attempt at a record. The default executor needs the call itself.
         self._publishes_calls = self._is_supervised or settings.batching is not None
         self._is_blocking = settings.has_blocking_producer
-        self._confirms_sends = settings.confirm == "attempt"
-        self.finished_sends: list[Any] = []
-        awaits_sends = self._tracked_producer is not None and self._confirms_sends and not self._is_blocking
-        self.can_defer = awaits_sends and not spans.is_on and settings.batching is None
-        self.window = Window(settings.concurrency, settings.producer.settings.buffer_memory if self.can_defer else 0)
-        self._accumulator: Any = settings.producer._writer.accumulator if self.can_defer else None
+        self.can_defer = self._tracked_producer is not None and settings.batching is None
         # Threads, and under supervision a handler's leftover tasks, keep referring to their call.
         self._reuses_calls = settings.executor is None and not self._is_supervised
         self.series_handler: Callable[..., Any] | None = None
@@ -169,10 +161,8 @@ class Attempts:
                         self._stop_run(call.lost_output)
                     if call.timed_out_at is not None or call.is_abandoned:
                         raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
-                    if call.may_defer and self.window.admit(self._accumulator.buffered):
+                    if call.may_defer:
                         call.is_unconfirmed = True
-                    elif not self._confirms_sends:
-                        self.finished_sends.append(call.sends)
                     else:
                         # The producer's timeout applies from here, so that an outage is not taken for a hung handler.
                         started = call.started
@@ -207,24 +197,13 @@ class Attempts:
         forks = sys.modules[__name__], "_forks", self._forks
         return [forks, (call, "lost_output", None), (call, "timed_out_at", None), (call, "is_abandoned", False)]
 
-    def limits_of_deferral(self) -> list[tuple[object, str, int]]:
-        """The attributes that must stay below a limit for `_make` to leave an attempt unconfirmed."""
-        size, max_bytes = self.window.limits
-        return [(self.window, "used", size), (self._accumulator, "buffered", max_bytes)]
-
-    def confirm_stored(self, topic: str, unconfirmed: list[Unconfirmed], started: float) -> int:
-        """Complete the leading attempts that have succeeded, and return their number.
-
-        Tasks that their handlers created must have started. `started` is when their series began.
-        """
-        if count := close_stored(unconfirmed):
+    def count_stored(self, records: Iterable[ConsumerRecord], stored: list[Unconfirmed]) -> None:
+        """Report the success of unconfirmed attempts, whose records `records` begins with."""
+        if self._on_call is not None:
             now = boot_time()
-            self.window.release(now - started, count)
-            if self._on_call is not None:
-                for sends in unconfirmed[:count]:
-                    assert type(sends) is TrackedSends  # a supervised run has no fast path
-                    self._on_call(topic, True, now - sends.started)
-        return count
+            for sends, record in zip(stored, records, strict=False):
+                assert type(sends) is TrackedSends  # a supervised run has no fast path
+                self._on_call(record.topic, True, now - sends.started)
 
     async def confirm(self, call: Call) -> Failure | None:
         """Wait for the outcome of an unconfirmed attempt."""
@@ -235,10 +214,10 @@ class Attempts:
             await call.sends.confirm()
         except (Exception, asyncio.CancelledError) as error:
             failure = await self._failure(call, error)
-        seconds = boot_time() - call.started
-        self.window.release(seconds if failure is None else inf)
+            with self._spans.process(call.record, call.number):  # the attempt's own span has ended with its handler
+                self._spans.failed(call.record, failure.error, failure.summary)
         if self._on_call is not None:
-            self._on_call(call.record.topic, failure is None, seconds)
+            self._on_call(call.record.topic, failure is None, boot_time() - call.started)
         return failure
 
     @staticmethod
@@ -279,7 +258,10 @@ class Attempts:
         return skips_replay(self._group_id, record.headers, record.topic, record.timestamp, record.key, record.value)
 
     def _continue_series(self, call: Call) -> bool:
-        """In the handler's thread, finish the call's record and start the next in its place, if there is one."""
+        """In the handler's thread, finish the call's record and start the next in its place, if there is one.
+
+        If the call has sends, `take_next` must keep them as an unconfirmed attempt.
+        """
         assert self._take_next is not None
         topic = call.record.topic
         started = call.started
@@ -287,7 +269,9 @@ class Attempts:
             if call.is_abandoned or call.lost_output is not None or self.hung or not self._take_next(call):
                 return False
             call.log_scope = nullcontext
-        if self._on_call is not None:
+            if call.sends is not None:
+                call.sends = TrackedSends(self._tracked_producer, True, call.started)
+        if self._on_call is not None and call.sends is None:
             self._on_call(topic, True, call.started - started)
         return not (call.record.headers and self.is_for_other_groups(call.record))
 

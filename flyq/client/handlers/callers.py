@@ -22,6 +22,7 @@ from flyq.client.handlers.remote_producer import ProducerServer, RemoteProducer,
 from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.producer.misuse import misuse, stop_current_run
+from flyq.client.producer.origins import own_origin
 from flyq.client.records import AnyRecord
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.tracing.attempts import AttemptSpans
@@ -30,7 +31,7 @@ from flyq.host.console.standard_streams import flush_standard_streams
 from flyq.model.errors import UsageError
 
 _SERIES_SECONDS = 0.01
-"""A thread takes further jobs for this long, because a round trip to the event loop costs more than a short job."""
+"""A thread takes further records for this long, because a round trip to the event loop costs more than a short call."""
 
 
 def direct_caller(handler: Callable[..., Any], deserializer: RecordDeserializer | None) -> Caller:
@@ -57,6 +58,11 @@ def exit_fork(error: BaseException | None) -> NoReturn:
         os._exit(code & 255 if isinstance(code, int) else int(code is not None))
 
 
+def decodes_in_own_threads(settings: RunSettings) -> bool:
+    """With the application's pool, its deserializer may use objects that belong to the event loop's thread."""
+    return type(settings.executor).__module__.startswith("flyq.")
+
+
 class ThreadCaller:
     """Calls a plain function in a pool of threads.
 
@@ -80,21 +86,21 @@ class ThreadCaller:
         module = type(self._executor).__module__
         # An application's own kind of pool may rely on one `submit` for each record.
         is_plain = isinstance(self._executor, ThreadPoolExecutor) and module.startswith(("concurrent.", "flyq."))
-        self._take_next = take_next if is_plain and not spans.is_on and settings.producer is None else None
-        # With the application's pool, its deserializer may use objects that belong to the event loop's thread.
-        self._decodes_in_thread = self._take_next is not None or module.startswith("flyq.")
+        needs_loop = spans.is_on or (settings.producer is not None and not settings.has_blocking_producer)
+        self._take_next = take_next if is_plain and not needs_loop else None
+        self._decodes_in_thread = self._take_next is not None or decodes_in_own_threads(settings)
 
     async def __call__(self, call: Call) -> Any:
-        producer = None if call.sends is None else call.sends.producer
-        if producer is not None and not self._settings.has_blocking_producer:
-            server = ProducerServer(producer)
+        remote = None
+        if call.sends is not None and not self._settings.has_blocking_producer and call.sends.producer is not None:
+            server = ProducerServer(call.sends.producer)
             loop = asyncio.get_running_loop()
-            producer = RemoteProducer(partial(_request_from_thread, server, loop, copy_context(), call))
+            remote = RemoteProducer(partial(_request_from_thread, server, loop, copy_context(), call))
         record = None if self._decodes_in_thread else self._decode(call)
         context = copy_context()
         context.run(current_call.set, call)
         caller = CallerContext(self._settings.context_scope, context)
-        work = partial(self._spans.bind(self._in_thread), call, record, producer, caller)
+        work = partial(self._spans.bind(self._in_thread), call, record, remote, caller)
         call.is_queued = True
         call.lock = threading.Lock()
         return await _submit(self._executor, call, work)
@@ -112,13 +118,17 @@ class ThreadCaller:
         finally:
             self._decoding.release()
 
-    def _in_thread(self, call: Call, record: AnyRecord | None, producer: Any, caller: CallerContext) -> Any:
+    def _in_thread(
+        self, call: Call, record: AnyRecord | None, remote: RemoteProducer | None, caller: CallerContext
+    ) -> Any:
         if call.is_abandoned:  # the run has ended
             return None
         call.thread = threading.get_ident()
         call.started = boot_time()
         call.is_queued = False
-        call_handler = partial(self._call_handler, call, record, producer)
+        if self._take_next is not None:
+            caller.context.run(own_origin, None)  # otherwise each call that sends would create one
+        call_handler = partial(self._call_handler, call, record, remote)
         try:
             return self._call_series(call, call_handler, caller.for_this_thread(call))
         except BaseException as error:
@@ -132,10 +142,11 @@ class ThreadCaller:
                 break
         return coroutine
 
-    def _call_handler(self, call: Call, record: AnyRecord | None, producer: Any) -> Any:
+    def _call_handler(self, call: Call, record: AnyRecord | None, remote: RemoteProducer | None) -> Any:
         """Return the handler's result if that is a coroutine."""
         if type(sends := call.sends) is TrackedSends:
             sends.thread = call.thread
+        producer = remote if remote is not None or sends is None else sends.producer
         try:
             if record is None:
                 record = call.record if self._settings.deserializer is None else self._decode(call)
@@ -146,8 +157,8 @@ class ThreadCaller:
                 exit_fork(None)
             if result is not None and inspect.iscoroutine(result):
                 return result
-            if type(producer) is RemoteProducer:
-                producer.run_callbacks()
+            if remote is not None:
+                remote.run_callbacks()
         except BaseException as error:
             if os.getpid() != self._pid:
                 exit_fork(error)

@@ -33,7 +33,7 @@ class CallerContext:
 
     def __init__(self, scope: ContextScope, context: Context | None = None) -> None:
         self._scope = scope
-        self._context = Context() if context is None else context
+        self.context = Context() if context is None else context
 
     def __reduce__(self) -> tuple[type[CallerContext], tuple[ContextScope]]:
         return CallerContext, (self._scope,)  # a context cannot be pickled
@@ -41,13 +41,13 @@ class CallerContext:
     def for_this_thread(self, call: Call) -> RunInContext:
         """Return a function that makes one call. Variables that the thread has set itself keep their values."""
         if self._scope == "thread":
-            own = {variable: value for variable, value in self._context.items() if _is_own(variable)}
+            own = {variable: value for variable, value in self.context.items() if _is_own(variable)}
             return partial(run_with, own)
-        inherited = _without(self._context, _cache_variables())
+        inherited = _without(self.context, _cache_variables())
         context = inherited.copy()
         for variable, value in copy_context().items():
             # A thread can also begin with the caller's objects, as in free-threaded Python.
-            if not _is_own(variable) and (variable not in self._context or self._context[variable] is not value):
+            if not _is_own(variable) and (variable not in self.context or self.context[variable] is not value):
                 context.run(variable.set, value)
         run: RunInContext = partial(run_in_copy, context)
         for variable, value in inherited.items():

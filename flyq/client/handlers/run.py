@@ -24,6 +24,7 @@ from flyq.client.handlers.default_executor import DefaultExecutor
 from flyq.client.handlers.failure import Failed, Failure, describe
 from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.settings import RunSettings
+from flyq.client.handlers.unconfirmed import UnconfirmedInputs
 from flyq.client.output_gate import OutputGate
 from flyq.client.producer.misuse import stop_current_run
 from flyq.client.records import ConsumerRecord
@@ -322,6 +323,11 @@ class HandlerRun(ABC):
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
+
+    def _unconfirmed_inputs(self) -> UnconfirmedInputs:
+        return UnconfirmedInputs(
+            self._cluster, self._settings, self.attempts, self._spawn, self._stop_without_committing
+        )
 
     def _retry_delay(self, record: ConsumerRecord, attempt: int, failure: Failure) -> float | None:
         """Report a failed attempt and return the seconds until the next, or return None if it was the last.

@@ -21,7 +21,7 @@ from flyq.client.producer.batch import Batch, Delivery, copy_without_traceback
 from flyq.client.producer.failures import failure_of
 from flyq.client.producer.misuse import NOT_AWAITED, misuse
 from flyq.client.producer.producer import Producer, marked_as_coroutine_function
-from flyq.client.producer.results import SendResults, batches_of, dismiss_parts
+from flyq.client.producer.results import SendResults, dismiss_parts
 from flyq.client.records import RecordMetadata
 from flyq.host import accelerator
 from flyq.model.errors import FlyqError, UsageError
@@ -57,8 +57,6 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
     _is_closed: bool = False
     _has_warned: bool = False
     _is_dismissed: bool = False
-    failed_topic: str | None = None
-    """The topic of the result whose error `confirm` has raised, if it is known."""
     task: asyncio.Task[Any] | None = None
     """The handler's task, until the handler returns."""
     thread: int | None = None
@@ -155,7 +153,6 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
                 try:
                     await _confirm(result)
                 except BaseException:
-                    self.failed_topic = _topic_of(result)
                     _dismiss(result)
                     raise
                 if self._results and type(result) is Delivery:
@@ -203,7 +200,8 @@ def close_stored(attempts: list[Unconfirmed]) -> int:
         if sends._calls or sends._failed_tasks:
             return count
         for result in sends._results:
-            if type(result) is not Delivery:
+            # A delivery of `flyq.sync` wraps that of its asyncio producer.
+            if type(result) is not Delivery and type(result := getattr(result, "_inner", None)) is not Delivery:
                 return count
             if (batch := result._batch) not in stored:
                 if not batch.done or batch.failure(result._index) is not None:
@@ -248,14 +246,6 @@ def _peek(result: Any) -> RecordMetadata | FlyqError | None:
     if isinstance(result, SendResults):
         return result._peek_error()
     return result._peek() if result.done else None
-
-
-def _topic_of(result: Any) -> str | None:
-    if type(result) is _SharedSend:
-        result = result.result
-    if isinstance(result, SendResults):  # without a batch if the producer itself has rejected every record
-        return next((batch.topic for batch in batches_of(result._parts)), None)
-    return result._batch.topic if isinstance(result, Delivery) else getattr(result, "_topic", None)
 
 
 async def _confirm(result: Any) -> None:

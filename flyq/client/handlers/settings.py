@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from datetime import timedelta
 from math import inf
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from flyq.client.arguments import to_ms
 from flyq.client.handler_batches import Batching
@@ -18,8 +18,6 @@ from flyq.client.producer.producer import Producer
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.model.errors import UsageError
-
-Confirm: TypeAlias = Literal["attempt", "commit"]
 
 
 class Supervision(NamedTuple):
@@ -42,7 +40,7 @@ class TimeLimit(NamedTuple):
 
 
 class RunSettings(NamedTuple):
-    """See `GroupConsumer.run`. A worker has no `ordering`, `exactly_once`, `confirm` or `batching`."""
+    """See `GroupConsumer.run`. A worker has no `ordering`, `exactly_once` or `batching`."""
 
     concurrency: int
     ordering: str
@@ -57,7 +55,6 @@ class RunSettings(NamedTuple):
     deserializer: RecordDeserializer | None = None
     time_limit: TimeLimit = TimeLimit()
     context_scope: ContextScope = "call"
-    confirm: Confirm = "attempt"
     batching: Batching | None = None
     rate: Rate | None = None
 

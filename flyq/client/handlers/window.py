@@ -1,38 +1,53 @@
-"""Limits the attempts that wait for their sends without counting towards `concurrency`. No I/O."""
+"""Limits the unconfirmed attempts of a run. No I/O; durations are arguments.
+
+Every commit waits for all of their output, so a stop or a revocation can commit only if it is stored within seconds.
+"""
 
 from __future__ import annotations
 
-from flyq.model.limits import MIB
+from math import ceil
 
-_PROMPT_SECONDS = 0.5
+MAX_SIZE = 8_000
+"""The buffer of the producer does not limit attempts that have sent nothing."""
+_INITIAL_SIZE = 32
+_TARGET_SECONDS = 1.0
+_MAX_TARGET_SECONDS = 3.0
+_GROWTH = 3
+"""A window grows only gradually, because a quota lets the first bytes pass at once."""
 
 
 class Window:
-    """Grows with prompt acknowledgements only, so that a quota or a slow link cannot queue sends until they expire."""
+    """Holds two rounds of attempts: one whose output is being stored, and one that fills meanwhile.
 
-    __slots__ = ("_max_bytes", "_size", "used")
+    Attributes:
+        size: The number of attempts whose output takes about a second to store.
+        used: The number of unconfirmed attempts.
+        max_bytes: The limit on the producer's buffered bytes. Running handlers need the rest for `send_nowait`.
+    """
 
-    def __init__(self, size: int, buffer_memory: int) -> None:
-        self._size = size
+    __slots__ = ("_target", "max_bytes", "size", "used")
+
+    def __init__(self, buffer_memory: int) -> None:
+        self._target = _TARGET_SECONDS
+        self.size = min(_INITIAL_SIZE, MAX_SIZE)
         self.used = 0
-        # Running handlers need the buffer, or their `send_nowait` would fail.
-        self._max_bytes = min(buffer_memory // 8, MIB)
-
-    def admit(self, buffered_bytes: int) -> bool:
-        if self.used >= self._size or buffered_bytes >= self._max_bytes:
-            return False
-        self.used += 1
-        return True
+        self.max_bytes = buffer_memory // 4
 
     @property
-    def limits(self) -> tuple[int, int]:
-        """`admit` refuses at this value of `used`, or at this many buffered bytes. Only `release` changes them."""
-        return self._size, self._max_bytes
+    def limit(self) -> int:
+        """No attempt starts while `used` is this high."""
+        return 2 * self.size
 
-    def release(self, seconds: float, count: int = 1) -> None:
-        """`seconds` is the longest duration of the `count` attempts, or infinity after a failure."""
-        if seconds > _PROMPT_SECONDS:
-            self._size = 1
-        elif 2 * self.used >= self._size:  # a light load says nothing about a larger window
-            self._size = min(self._size + count, 2 * self.used + 1)
-        self.used -= count
+    def confirmed(self, count: int, seconds: float, throttle_seconds: float = 0.0) -> None:
+        """Learn from `count` attempts whose output took `seconds` to confirm, and delays the next write."""
+        seconds += throttle_seconds
+        if throttle_seconds > 0:
+            self._target = _TARGET_SECONDS
+        elif self.size == 1 and seconds > self._target:  # a smaller window cannot help, so the cause may be latency
+            self._target = min(2 * seconds, _MAX_TARGET_SECONDS)
+        fitting = ceil(count * self._target / max(seconds, self._target / _GROWTH))
+        self.size = min(self.size, fitting) if seconds > self._target else max(self.size, min(fitting, MAX_SIZE))
+
+    def failed(self) -> None:
+        """Begin again with the smallest size, because each further failure can repeat a whole window of records."""
+        self.size = 1

@@ -21,12 +21,14 @@ from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
 from flyq.client.handlers.outages import JobOutages
 from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun, log_failure
+from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.producer.origins import own_origin
 from flyq.client.queue.due_times import wall_ms
 from flyq.client.queue.locked_jobs import PREFETCH_SECONDS, LockedJob
 from flyq.client.queue.postponements import Postponements
 from flyq.client.queue.session import WorkerSession
+from flyq.client.queue.unconfirmed import UnconfirmedJobs
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, HandlerFailed, InvalidRecord
@@ -61,6 +63,10 @@ class JobRunner(HandlerRun):
         self._outages = JobOutages()
         self._kept: dict[tuple[PartitionKey, int], tuple[int, Failure]] = {}
         """The last attempts of jobs whose dead letter could not be written. A redelivery only repeats the write."""
+        self._unconfirmed: UnconfirmedJobs | None = None
+        if self.attempts.can_defer:
+            inputs = self._unconfirmed_inputs()
+            self._unconfirmed = UnconfirmedJobs(inputs, self._jobs, self._on_send_failure, self._stopping.is_set)
 
     # -- lifecycle -------------------------------------------------------------------------------------------
 
@@ -85,7 +91,20 @@ class JobRunner(HandlerRun):
             self._error = self._error or error
             self._abort()
 
+    async def _wait_for_handlers(self, deadline: float) -> None:
+        if self._unconfirmed is not None:
+            self._unconfirmed.collect()
+            self._unconfirmed.hasten()
+        await super()._wait_for_handlers(deadline)
+
+    def _abort(self) -> None:
+        if self._unconfirmed is not None:
+            self._unconfirmed.abandon()
+        super()._abort()
+
     async def _end_run(self) -> None:
+        if self._unconfirmed is not None:
+            self._unconfirmed.take_abandoned()
         if self._rate_timer is not None:
             self._rate_timer.cancel()
         for job in self._jobs.running():
@@ -142,10 +161,13 @@ class JobRunner(HandlerRun):
                 await self._attempt(job)
         finally:
             self._jobs.free_handler()
+            if self._unconfirmed is not None:
+                self._unconfirmed.collect()  # the end of the run waits only for collected jobs
             self._dispatch()
 
     async def _attempt(self, job: LockedJob) -> None:
         call = Call(job.record, job.count, self._settings.retry.attempts, job, asyncio.current_task())
+        call.may_defer = self._unconfirmed is not None and self._unconfirmed.may_defer()
         if not self._pass_deadline and self._settings.executor is None:
             self._pass_deadline = job.since + PASS_SECONDS
             self._loop.call_soon(self._end_pass)
@@ -154,7 +176,8 @@ class JobRunner(HandlerRun):
         context = copy_context()
         try:
             while (failure := await self.attempts.make(call)) is None and self._may_continue(call, deadline, context):
-                following = Call(call.record, call.number, call.limit, call.item, call.task)
+                following = Call(call.record, call.number, call.limit, call.item, call.task, call.may_defer)
+                following.sends = call.sends if call.is_unconfirmed else None
                 if not self._take_next(following):
                     break
                 call = following
@@ -166,12 +189,14 @@ class JobRunner(HandlerRun):
             if isinstance(error, asyncio.CancelledError | GeneratorExit | KeyboardInterrupt | SystemExit):
                 raise
             return
-        if failure is None:
+        if call.is_unconfirmed:
+            self._defer(call)
+        elif failure is None:
             self._jobs.finish(call.item, ACCEPT)
         elif failure.was_skipped:
             await self._on_still_running(call.item, failure)
-        elif not (self._postpone(call.item, failure) or self._wait_for_outage(call.item, failure)):
-            await self._on_failure(call.item, call.number, failure)
+        else:
+            await self._on_failed_attempt(call.item, failure)
         if call.replacement is not None and not self._stopping.is_set():
             await call.replacement.wait()  # other workers can take the next job meanwhile
 
@@ -185,18 +210,33 @@ class JobRunner(HandlerRun):
         return is_context_unchanged(context)
 
     def _take_next(self, call: Call) -> bool:
-        """Accept the call's job and give it the next. Any thread may call this."""
+        """Accept the call's job, or have it wait for its sends, and give the call the next. Thread-safe."""
         if self._stopping.is_set() or self._kept:
             return False
-        if (job := self._jobs.accept_and_take(call.item)) is None:
+        if call.sends is not None and (self._unconfirmed is None or not self._unconfirmed.may_defer()):
             return False
+        if (job := self._jobs.take_after(call.item if call.sends is None else None)) is None:
+            return False
+        if call.sends is not None:
+            self._defer(call)
         call.item = job
         call.record = job.record
         call.number = job.count
         call.started = job.since
         return True
 
+    def _defer(self, call: Call) -> None:
+        assert self._unconfirmed is not None and type(call.sends) is TrackedSends
+        self._unconfirmed.defer(call.item, call.sends)
+
     # -- failures --------------------------------------------------------------------------------------------
+
+    def _on_send_failure(self, job: LockedJob, failure: Failure) -> None:
+        self._spawn(self._on_failed_attempt(job, failure))
+
+    async def _on_failed_attempt(self, job: LockedJob, failure: Failure) -> None:
+        if not (self._postpone(job, failure) or self._wait_for_outage(job, failure)):
+            await self._on_failure(job, job.count, failure)
 
     def _continue_without(self, call: Call, failure: Failure) -> None:
         self._spawn(self._on_failure(call.item, call.number, failure))

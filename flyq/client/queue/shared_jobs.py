@@ -127,9 +127,17 @@ class SharedJobs:
             self._wake_driver()
         return True
 
-    def accept_and_take(self, job: LockedJob) -> LockedJob | None:
+    def accept_all(self, jobs: list[LockedJob]) -> None:
+        """Like `finish`, for jobs that have succeeded."""
         with self._lock:
-            following = self._jobs.accept_and_take(job, boot_time())
+            now = boot_time()
+            for job in jobs:
+                self._jobs.finish(Outcome(job, ACCEPT), now)
+        self._wake_unless_busy()
+
+    def take_after(self, accepted: LockedJob | None) -> LockedJob | None:
+        with self._lock:
+            following = self._jobs.take_after(accepted, boot_time())
         if following is not None and not self._jobs.has_enough:
             self._wake_driver()
         return following

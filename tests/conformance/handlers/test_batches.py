@@ -69,7 +69,7 @@ class Copier:
         self.client, self.after, self.keyless, self.calls = client, after, keyless, []
         self.consumer = consumer or reader(client)
         producer = client.producer(transactional_id=f"t{id(self)}" if mode == "exactly_once" else None)
-        self.options = {"exactly_once": producer} if mode == "exactly_once" else {"confirm": mode}
+        self.options = {"exactly_once": producer} if mode == "exactly_once" else {}
         self.options |= {"producer": producer, "batch_size": SIZE, "retry": flyq.Retry(2, "1ms")}
         self.options |= {"dead_letter_topic": "dead"} | options
 
@@ -379,7 +379,6 @@ async def test_a_process_pool(client):
         ({"batch_size": 5, "batch_wait_ms": -1}, "batch_wait_ms must be at least 0"),
         ({"batch_size": 5, "batch_wait_ms": float("inf")}, "batch_wait_ms must be"),
         ({"batch_size": 5, "batch_wait_ms": None}, "batch_wait_ms must be .*, not None"),
-        ({"batch_size": 5, "confirm": "commit"}, "confirm='commit' cannot be used with batch_size"),
     ],
 )
 async def test_invalid_options_are_refused(client, options, message):
@@ -393,7 +392,6 @@ async def test_invalid_options_are_refused(client, options, message):
     [
         ("-q jobs --drop-failed --batch-size 5", "--batch-size cannot be used with --queue"),
         ("-t in --batch-wait 1s", "--batch-wait needs --batch-size"),
-        ("-t in --batch-size 5 --confirm commit", "--confirm commit cannot be used with --batch-size"),
     ],
 )
 def test_the_command_refuses_senseless_options(options, message):

@@ -9,7 +9,7 @@ import pytest
 
 import flyq
 from flyq import TopicPartition
-from flyq.client.group.scheduler import KeyedScheduler
+from flyq.client.group.runner import Runner
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.transactions.client import wait_for_slow_responses
 from tests.support.waiting import until
@@ -223,12 +223,12 @@ async def test_a_thread_that_pauses_leaves_scheduling_to_the_event_loop(client, 
             if record.offset == 10:
                 consumer.pause(FIRST)
 
-    def take(scheduler):
+    def start_queued(runner):
         threads.add(threading.current_thread())
-        return original(scheduler)
+        return original(runner)
 
-    seen, threads, consumer, original = [], set(), new_consumer(client), KeyedScheduler.take
-    monkeypatch.setattr(KeyedScheduler, "take", take)
+    seen, threads, consumer, original = [], set(), new_consumer(client), Runner._start_queued
+    monkeypatch.setattr(Runner, "_start_queued", start_queued)
     with ThreadPoolExecutor(1) as pool:
         async with running(consumer, handle, executor=pool):
             await until(lambda: 10 in seen)

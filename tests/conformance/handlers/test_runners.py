@@ -44,8 +44,6 @@ class Observer:
         self.plans, self.name, self.ordering = plans, name, ordering
         # Only the broker rejects a record without a key, so the send returns and its delivery fails.
         self.bad_record = ("compacted", b"") if mode == "tracked" else (name, TOO_LARGE)
-        if mode == "confirm_at_commit":  # the send itself must raise, because a failed delivery would end the run
-            self.bad_record = name, object()
         self.assignments = consumer._session.assignments
         self.calls = defaultdict(list)
         self.skipped = set()
@@ -85,11 +83,10 @@ async def observe(broker, client, name, plans, mode, options):
         observer = Observer(consumer, plans, name, mode, options["ordering"])
         producers = {} if mode == "no_producer" else {"producer": producer}
         producers |= {"exactly_once": producer} if mode == "exactly_once" else {}
-        producers |= {"confirm": "commit"} if mode == "confirm_at_commit" else {}
         retries = {"retry": flyq.Retry(ATTEMPTS, "1ms"), "dead_letter_topic": f"{name}.dead"}
         run = asyncio.create_task(consumer.run(observer.handle, **producers, **retries, **options))
         await until(lambda: run.done() or sum(observer.committable().values()) == COUNT)
-        if mode in ("tracked", "confirm_at_commit"):
+        if mode == "tracked":
             await producer.flush()  # a failed attempt does not wait for its sends
     await run
     assert not observer.skipped
@@ -100,11 +97,19 @@ async def observe(broker, client, name, plans, mode, options):
     letters = sorted((each.value, dict(each.headers)["flyq-attempts"]) for each in letters)
     offsets = [each.offset for each in (await client.admin.group_offsets(name)).values()]
     assert letters and bool(output) == bool(producers) and offsets == [COUNT // PARTITIONS] * PARTITIONS
-    return max(observer.first_attempts.values()), observer.calls, output, letters
+    calls = observer.calls
+    if mode == "tracked":  # how far a key has got when a send fails depends on timing
+        calls = {key: last_occurrences(each) for key, each in calls.items()}
+        output = sorted(set(output))
+    return max(observer.first_attempts.values()), calls, output, letters
+
+
+def last_occurrences(items):
+    return list(dict.fromkeys(reversed(items)))[::-1]
 
 
 @pytest.mark.parametrize(("ordering", "concurrency"), [("key", 64), ("key", 2), ("partition", 4)])
-@pytest.mark.parametrize("mode", ["no_producer", "tracked", "confirm_at_commit", "exactly_once"])
+@pytest.mark.parametrize("mode", ["no_producer", "tracked", "exactly_once"])
 async def test_both_runners_give_the_same_results(flyq_broker, monkeypatch, mode, ordering, concurrency):
     plans = make_plans(Random(f"{SEED} {mode} {concurrency}"))
     options = {"ordering": ordering, "concurrency": concurrency}
@@ -120,6 +125,6 @@ async def test_both_runners_give_the_same_results(flyq_broker, monkeypatch, mode
         for partition in range(PARTITIONS):
             await client.producer().send_many("in", records[partition::PARTITIONS], partition=partition)
         shared, *with_passes = await observe(flyq_broker, client, "passes", plans, mode, options)
-        assert shared >= (OPENING if mode != "tracked" else 2 if ordering == "key" else 1)
+        assert shared >= OPENING
         plain_runner.install(monkeypatch.setattr)
         assert await observe(flyq_broker, client, "plain", plans, mode, options) == (1, *with_passes)

@@ -55,12 +55,6 @@ async def test_no_commit_is_sent_while_the_outcome_of_a_transaction_is_unknown(c
     assert (await consumer.commit(), consumer.sent) == ([error], [])
 
 
-@pytest.mark.parametrize(("error", "sent"), [(None, [(7, [0])]), (CommitFailed(), [])])
-async def test_a_commit_is_sent_only_once_the_output_is_confirmed(consumer, error, sent):
-    consumer.committer.confirm_output = AsyncMock(return_value=error)
-    assert (await consumer.commit(), consumer.sent) == ([error], sent)
-
-
 async def test_a_conflict_with_an_own_commit_is_retried(consumer):
     consumer.results = [OffsetConflict(), OffsetCommitResult(index=20)]
     assert await consumer.commit() == [None]

@@ -1,4 +1,4 @@
-"""With `confirm="attempt"`, a record is finished once its sends are stored, and the last commit is retried."""
+"""The last commit of a run is retried."""
 
 from unittest.mock import AsyncMock, Mock
 
@@ -13,10 +13,3 @@ async def test_automatic_commits_continue_after_the_run_until_its_records_are_co
     session.assignments.offsets_to_commit.return_value = uncommitted
     await Confirmation(ConfirmationInputs(Mock(), Mock(), session, Mock(), Mock())).end(1.0)
     assert session.restore_auto_commits.called == (not uncommitted)
-
-
-@pytest.mark.parametrize("producer", [None, "a producer"])
-async def test_the_compiled_loop_finishes_records_only_if_they_can_have_no_sends(producer, monkeypatch):
-    monkeypatch.setattr("flyq.client.group.confirmation._runner", Mock(), raising=False)
-    confirmation = Confirmation(ConfirmationInputs(Mock(), Mock(), Mock(), Mock(producer=producer), Mock()))
-    assert (confirmation.new_store(Mock(), Mock()) is None) == (producer is not None)

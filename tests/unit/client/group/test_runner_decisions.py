@@ -110,11 +110,11 @@ def test_outages_have_their_own_backoff_and_a_decoder_uses_its_attempts_first():
 
 @pytest.mark.parametrize("is_outage", [False, True])
 @pytest.mark.parametrize(
-    ("has_slot", "limit", "state"), [(True, None, WAITING), (False, None, QUEUED), (True, 1, QUEUED)]
+    ("has_room", "limit", "state"), [(True, None, WAITING), (False, None, QUEUED), (True, 1, QUEUED)]
 )
-async def test_a_backoff_keeps_its_slot_and_ends_at_a_revocation_only_in_an_outage(is_outage, has_slot, limit, state):
+async def test_a_backoff_keeps_its_slot_and_ends_at_a_revocation_only_in_an_outage(is_outage, has_room, limit, state):
     runner = Mock(_rate_limit=limit, _sleep=AsyncMock(), _wait_unless_revoked=AsyncMock())
-    runner._scheduler.has_slot.return_value = has_slot
+    runner._has_room.return_value = has_room
     assert await Runner._wait_for_retry(runner, item_of(RECORDS), 1, is_requested=False, is_outage=is_outage) is state
     assert (runner._wait_unless_revoked.called, runner._sleep.called) == (is_outage, not is_outage)
     assert not runner._release.called

@@ -10,6 +10,7 @@ import asyncio
 import gc
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from hypothesis import example, given, settings
@@ -25,6 +26,7 @@ from flyq.client.group.runner import Runner, RunnerInputs, RunSettings
 from flyq.client.handlers.failure import Failed, Failure
 from flyq.client.output_gate import OutputGate
 from flyq.client.producer.batch import Batch, Delivery
+from flyq.client.producer.timeout_fence import TimeoutFence
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import boot_time
@@ -57,6 +59,8 @@ class Group:
         self.assignments = AssignmentState()
         self.in_flight: dict[asyncio.Future[None], int] = {}
         self.finished: set[int] = set()
+        self.returned: set[int] = set()
+        self.calls: list[int] = []
         self.violations: list[str] = []
         self.committed = 0
         self.backoff = 0.0
@@ -77,7 +81,12 @@ class Group:
 
     def start(self) -> None:
         cluster = SimpleNamespace(
-            settings=SimpleNamespace(close_timeout_ms=60_000, client_id=""), events=Notifier(), random=self
+            settings=SimpleNamespace(close_timeout_ms=60_000, client_id=""),
+            events=Notifier(),
+            random=self,
+            own=lambda task: None,
+            ready_connection=None,
+            cache=SimpleNamespace(brokers=()),
         )
         self.runner = self.kind(RunnerInputs(cluster, self, self.poll, self.handle, self.settings, Confirmation))
         self.runner._dead_letters.send = self.dead_letter
@@ -117,7 +126,7 @@ class Group:
 
     def check_start(self, record: ConsumerRecord) -> None:
         order_key = {n for n, each in enumerate(self.lanes) if each == self.lanes[record.offset]}
-        if any(n < record.offset for n in order_key - self.finished):
+        if any(n < record.offset for n in order_key - self.finished - self.returned):
             self.violations.append(f"{record.offset} overtook an unfinished record")
         if order_key.intersection(self.in_flight.values()):
             self.violations.append(f"{record.offset} ran beside another record of its lane")
@@ -254,10 +263,13 @@ def test_order_holds(
 
 class ScriptedProducer(Producer):
     is_closed = False
+    buffered_bytes = 0
+    _timeout_fence = None
 
     def __init__(self) -> None:
         self.settings = ProducerSettings()
-        self._writer = SimpleNamespace(accumulator=SimpleNamespace(buffered=0))
+        self._writer = SimpleNamespace(accumulator=SimpleNamespace(buffered=0), flush=AsyncMock())
+        self._timeout_fence = TimeoutFence()
         self.batches: dict[int, Batch] = {}
 
     def send_nowait(self, offset: int) -> Delivery:
@@ -278,6 +290,8 @@ class SendingGroup(Group):
         self.check_start(record)
         if self.keys[record.offset].isupper():
             await asyncio.sleep(0)
+        self.returned.add(record.offset)
+        self.calls.append(record.offset)
         if self.keys[record.offset] == "d":
             self.finished.add(record.offset)
         else:
@@ -297,7 +311,7 @@ class SendingGroup(Group):
 @given(
     keys=st.text("abcd", min_size=6, max_size=14) | st.text("ADabcd", min_size=6, max_size=14),
     ordering=st.sampled_from(["key", "key", "partition"]),
-    concurrency=st.integers(2, 5),
+    concurrency=st.integers(1, 5),
     shutdown=st.sampled_from([0.0, 3600.0]),
     script=st.lists(st.tuples(st.sampled_from(["finish"] * 8 + ACTIONS), st.integers(0, 1)), max_size=16),
 )
@@ -315,23 +329,35 @@ def test_order_holds_while_sends_are_unconfirmed(kind, keys, ordering, concurren
                 if group.committed < len(keys):
                     await group.step("finish")
             assert group.committed == len(keys)
+            if "seek" not in dict(script):
+                last_calls = list(dict.fromkeys(reversed(group.calls)))[::-1]
+                by_lane = sorted(last_calls, key=lambda offset: group.lanes[offset])
+                assert by_lane == sorted(range(len(keys)), key=lambda offset: group.lanes[offset])
         finally:
             await group.runner.stop(0)
 
     asyncio.run(play())
 
 
-async def test_the_later_records_of_unconfirmed_keys_share_a_task(monkeypatch) -> None:
+async def test_the_records_of_unconfirmed_keys_share_a_task(monkeypatch) -> None:
     monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", 3600)
-    monkeypatch.setattr("flyq.client.group.passes._SHARED_WAIT_SECONDS", 3600)
-    monkeypatch.setattr("flyq.client.handlers.window._PROMPT_SECONDS", 3600)
-    group, tasks = SendingGroup("abcefg" * 3, "key", 64, 0.0), set()
-    group.check_start = lambda record: tasks.add(asyncio.current_task())
+    group, tasks = SendingGroup("abcefg" * 3, "key", 64, 0.0), []
+    group.check_start = lambda record: tasks.append(asyncio.current_task())
     await group.settle()
-    for _ in range(3):
-        group.end_call("finish", 0)
-        await group.step("finish")
-    assert (group.committed, len(tasks)) == (18, 3)
+    assert (group.committed, len(tasks), len(set(tasks))) == (0, 18, 1)
+    group.end_call("finish", 0)
+    await group.step("finish")
+    assert group.committed == 18
+    await group.runner.stop(0)
+
+
+async def test_a_key_returns_to_passes_once_its_handler_no_longer_suspends(monkeypatch) -> None:
+    monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", 3600)
+    group, tasks = Group("bA" + "a" * 20, "key", 64, 0.0), []
+    group.check_start = lambda record: tasks.append(asyncio.current_task())
+    await group.settle()
+    await group.step("finish")
+    assert (group.committed, len(set(tasks))) == (22, 2)
     await group.runner.stop(0)
 
 

@@ -232,7 +232,7 @@ def test_a_rate_limit_leaves_jobs_in_the_queue_until_they_may_start() -> None:
     assert jobs.demand(0) == 1
     jobs.received([job(0), job(1)], 0)
     first = jobs.take(0)
-    assert first and not jobs.take(0) and not jobs.accept_and_take(first, 0)
+    assert first and not jobs.take(0) and not jobs.take_after(first, 0)
     assert jobs.return_unstarted(0.21) and returned(jobs) == [1]
     jobs.startable()
     assert (jobs.demand(0.5), jobs.demand(0.98)) == (0, 1)
