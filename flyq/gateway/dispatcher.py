@@ -63,7 +63,7 @@ class RequestDispatcher:
             raise FlyqError(f"{api.name} returned no response")
         if result.payload and peer.activity is not None:
             peer.activity.replied(api.name, peer.remote, message, native_request.payload, result)
-        return result.message, b"".join(result.payload)
+        return result.message, result.payload[0] if len(result.payload) == 1 else b"".join(result.payload)
 
     async def topic(self, request: web.Request) -> m.TopicInfo:
         """Return the metadata of the topic that the request's path names. Raises the topic's error."""

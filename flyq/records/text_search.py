@@ -52,8 +52,13 @@ def contains(field: Buffer, wanted: bytes) -> bool:
     return any(_occurs(bytes(field[start : start + size]), wanted) for start in range(0, len(field), MIB))
 
 
+def is_literal(wanted: bytes) -> bool:
+    """Return whether a field can match `wanted` only if it is stored with exactly these bytes."""
+    return _NEVER_ESCAPED.fullmatch(wanted) is not None
+
+
 def _occurs(data: bytes, wanted: bytes) -> bool:
-    return wanted in data or (b"\\" in data and not _NEVER_ESCAPED.fullmatch(wanted) and wanted in _unescape(data))
+    return wanted in data or (b"\\" in data and not is_literal(wanted) and wanted in _unescape(data))
 
 
 def _unescape(data: bytes) -> bytes:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping
+from math import inf
 from typing import Any, NamedTuple
 
 import msgspec
@@ -12,15 +11,16 @@ import msgspec
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_LOOKUP_VALUE, MIB
-from flyq.records.decoding.slices import full_bytes, open_slices
+from flyq.records.decoding.ranges import open_range
+from flyq.records.decoding.slices import full_bytes
 from flyq.records.header import BatchHeader, check_batch, iter_headers
 from flyq.records.json_form import json_bytes
 from flyq.records.message import StoredRecord
-from flyq.records.text_search import contains, field_equals, has_header
+from flyq.records.text_search import contains, field_equals, has_header, is_literal
 
 PAGE_BYTES = 4 * MIB
 """The size limit of a page's JSON. The last record may take the page over the limit."""
-_DECODED_BYTES = 8 * MIB
+DECODED_BYTES = 8 * MIB
 """Filling a page pauses after this many decoded bytes, so that other requests get decompression memory soon."""
 _MAX_HEADER_BYTES = MIB
 
@@ -45,6 +45,17 @@ class Filter(NamedTuple):
             _bytes(query.get("value", "")),
         )
 
+    @property
+    def is_set(self) -> bool:
+        """Whether there is any condition."""
+        return self != Filter()
+
+    @property
+    def required_bytes(self) -> list[bytes]:
+        """Strings that every matching record contains as it is stored."""
+        name, value = self.header or ("", None)
+        return [each for each in (self.key, self.value, value, _bytes(name)) if each and is_literal(each)]
+
     def matches(self, record: StoredRecord) -> bool:
         return (
             field_equals(record.key, self.key)
@@ -59,6 +70,12 @@ class PageRequest(NamedTuple):
     limit: int
     max_field_bytes: int
     filter: Filter = Filter()
+    backwards: bool = False
+
+    @property
+    def direction(self) -> int:
+        """The factor that makes timestamps ascend in the requested order."""
+        return -1 if self.backwards else 1
 
 
 class Page(NamedTuple):
@@ -71,84 +88,50 @@ class Page(NamedTuple):
     def is_full(self, page_request: PageRequest) -> bool:
         return len(self.records) >= page_request.limit or self.size >= PAGE_BYTES
 
-    def with_older(self, older: list[dict[str, Any]], start: int, page_request: PageRequest) -> Page:
-        """Append older records to a newest-first page.
 
-        `older` has the records that match the filter, from offset `start` on, oldest first.
-        """
-        records, size = list(self.records), self.size
-        for record in reversed(older):
-            if len(records) >= page_request.limit or size >= PAGE_BYTES:
-                return Page(records, records[-1]["offset"], size)
-            records.append(record)
-            size += json_size(record)
-        return Page(records, start, size)
+def fill_page(data: Buffer, page: Page, request: PageRequest, end: int, cutoff: float = inf) -> tuple[Page, int]:
+    """Extend the page with the matching records in `data` that lie between the offsets `page.next` and `end`.
 
-
-def fill_page(data: Buffer, page: Page, page_request: PageRequest, end: int) -> Page:
-    """Extend the page with matching records from `data`, from offset `page.next` up to but excluding `end`.
-
-    Stops early once the page is full or `_DECODED_BYTES` were decoded. Call this function through
-    `flyq.records.decoding.budget.run`, which limits the memory used for decompression. Raises `CorruptBatch`.
+    Returns the new page and the number of decoded bytes. Stops early once the page is full, `DECODED_BYTES` were
+    decoded, or it has added a record whose timestamp, multiplied by the request's direction, exceeds `cutoff`. Call
+    this function through `flyq.records.decoding.budget.run`, which limits the memory used for decompression. Raises
+    `CorruptBatch`.
     """
     records, next_offset, size = list(page.records), page.next, page.size
-    position = decoded = 0
-    while position < len(data) and decoded < _DECODED_BYTES:
-        header = check_batch(data, position, len(data) - position)
-        with _open_records(memoryview(data)[position : position + header.size], header) as (
-            records_in_batch,
-            decoded_size,
-        ):
-            for record in records_in_batch:
-                if not next_offset <= record.offset < end:
-                    continue
-                if len(records) >= page_request.limit or size >= PAGE_BYTES:
-                    return Page(records, record.offset, size)
-                if page_request.filter.matches(record):
-                    records.append(format_record(record, page_request.max_field_bytes))
-                    size += json_size(records[-1])
-        position, decoded = position + header.size, decoded + decoded_size
-        next_offset = max(next_offset, min(header.next_offset, end))
-    return Page(records, next_offset, size)
-
-
-def fill_page_backwards(data: Buffer, page: Page, page_request: PageRequest, low: int) -> Page:
-    """Like `fill_page`, but newest first, from `page.next` down to `low`. `data` ends just below `page.next`."""
-    decoded = 0
-    for position, _ in reversed(list(iter_headers(data))):
-        header = check_batch(data, position, len(data) - position)
-        start = begin = min(max(low, header.base_offset), page.next)
-        newest: deque[tuple[dict[str, Any], int]] = deque()
-        size = 0
-        with _open_records(memoryview(data)[position : position + header.size], header) as (
-            records_in_batch,
-            decoded_size,
-        ):
-            for record in records_in_batch:
-                if start <= record.offset < page.next and page_request.filter.matches(record):
-                    formatted = format_record(record, page_request.max_field_bytes)
-                    newest.append((formatted, json_size(formatted)))
-                    size += newest[-1][1]
-                    while len(newest) > 1 and (len(newest) > page_request.limit or size > 2 * PAGE_BYTES):
-                        formatted, dropped = newest.popleft()
-                        begin, size = formatted["offset"] + 1, size - dropped
-        page, decoded = (
-            page.with_older([formatted for formatted, _ in newest], begin, page_request),
-            decoded + decoded_size,
-        )
-        if page.next > start or decoded >= _DECODED_BYTES:
+    backwards, direction, decoded = request.backwards, request.direction, 0
+    is_filtered, required = request.filter.is_set, request.filter.required_bytes
+    for position, header in _checked_batches(data, backwards):
+        batch = memoryview(data)[position : position + header.size]
+        offsets = range(end, next_offset) if backwards else range(next_offset, end)
+        with open_range(batch, header, offsets, backwards=backwards, containing=required) as (found, batch_size):
+            decoded += batch_size
+            for record in filter(request.filter.matches, found) if is_filtered else found:
+                if len(records) >= request.limit or size >= PAGE_BYTES:
+                    return Page(records, records[-1]["offset"] if backwards else record.offset, size), decoded
+                records.append(format_record(record, request.max_field_bytes))
+                size += json_size(records[-1])
+                if direction * record.timestamp > cutoff:
+                    return Page(records, record.offset + (not backwards), size), decoded
+        if backwards:
+            next_offset = min(next_offset, max(header.base_offset, end))
+        else:
+            next_offset = max(next_offset, min(header.next_offset, end))
+        if decoded >= DECODED_BYTES:
             break
-    return page
+    return Page(records, next_offset, size), decoded
 
 
-@contextmanager
-def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable[StoredRecord], int]]:
-    """Decode a batch, and yield its records and its decoded size in bytes."""
-    if not header.record_count:
-        yield (), 0
+def _checked_batches(data: Buffer, backwards: bool) -> Iterator[tuple[int, BatchHeader]]:
+    """Yield each batch's position and header, verifying it only when it is reached. Raises `CorruptBatch`."""
+    if backwards:
+        for position, _ in reversed(list(iter_headers(data))):
+            yield position, check_batch(data, position, len(data) - position)
         return
-    with open_slices(batch, header) as slices:
-        yield slices.records(), slices.size
+    position = 0
+    while position < len(data):
+        header = check_batch(data, position, len(data) - position)
+        yield position, header
+        position += header.size
 
 
 def format_record(record: StoredRecord, max_field_bytes: int) -> dict[str, Any]:
@@ -176,8 +159,8 @@ def format_record(record: StoredRecord, max_field_bytes: int) -> dict[str, Any]:
 
 def _truncate_field(field: bytes | None, max_bytes: int) -> bytes | None:
     """Truncate a field to at most `max_bytes` bytes, without splitting a UTF-8 character."""
-    if field is None:
-        return None
+    if field is None or (type(field) is bytes and len(field) <= max_bytes):
+        return field
     data = full_bytes(field)
     if len(data) <= max_bytes:
         return bytes(data)

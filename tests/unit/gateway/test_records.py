@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flyq.gateway.rest import browsing, lookup, records
-from flyq.gateway.rest.browsing import Filter, Page, PageRequest, fill_page, fill_page_backwards
+from flyq.gateway.rest import browsing, lookup, page_reader
+from flyq.gateway.rest.browsing import Filter, Page, PageRequest, fill_page
 from flyq.gateway.rest.selection import MAX_PAGE_PARTITIONS
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.limits import MIB
@@ -144,10 +144,10 @@ async def test_long_values_are_truncated_and_say_so(server: Any) -> None:
 def test_a_page_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(browsing, "PAGE_BYTES", 1000)
     data = batch(0, [b"x" * 300] * 20)
-    page = fill_page(data, Page([], 0, 0), PageRequest(100, MIB), 20)
+    page, _ = fill_page(data, Page([], 0, 0), PageRequest(100, MIB), 20)
     assert 2 <= len(page.records) < 6
     assert page.next == len(page.records), "the next page goes on behind it"
-    newest = fill_page_backwards(data, Page([], 20, 0), PageRequest(100, MIB), 0)
+    newest, _ = fill_page(data, Page([], 20, 0), PageRequest(100, MIB, backwards=True), 0)
     assert newest.records[0]["offset"] == 19
     assert len(newest.records) < 12
     assert newest.next == newest.records[-1]["offset"], "and there the next page ends"
@@ -155,7 +155,7 @@ def test_a_page_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("backwards", [0, 1])
 async def test_a_response_is_bounded_over_all_partitions(server: Any, monkeypatch: pytest.MonkeyPatch, backwards: int):
-    monkeypatch.setattr(records, "_RESPONSE_BYTES", 1000)
+    monkeypatch.setattr(page_reader, "RESPONSE_BYTES", 1000)
     Log(server, 5, 2, 5)
     assert 0 < len((await read(server, limit=500, backwards=backwards))["records"]) < 15
     assert sorted(await read_all(server, limit=500, backwards=backwards)) == [
@@ -165,7 +165,7 @@ async def test_a_response_is_bounded_over_all_partitions(server: Any, monkeypatc
 
 def test_a_filter_sees_all_of_a_large_value() -> None:
     data = encode_batch([1], None, [bytes(3 * MIB - 3) + b"needle"], codec=2)
-    (found,) = fill_page(data, Page([], 0, 0), PageRequest(1, 10, Filter(value=b"needle")), 1).records
+    (found,) = fill_page(data, Page([], 0, 0), PageRequest(1, 10, Filter(value=b"needle")), 1)[0].records
     assert (found["value"], found["cut"]) == ("\0" * 10, {"value": 3 * MIB + 3})
 
 
@@ -192,10 +192,10 @@ async def test_a_lookup_page_is_bounded_and_continues(server: Any, monkeypatch: 
 
 def test_a_page_of_the_newest_skips_nothing_that_it_had_no_room_for() -> None:
     """All that is looked for lies in one batch, more than a page may have."""
-    data, wanted = batch(0, [b"x"] * 20), PageRequest(3, MIB, Filter(value=b"x"))
+    data, wanted = batch(0, [b"x"] * 20), PageRequest(3, MIB, Filter(value=b"x"), backwards=True)
     page, seen = Page([], 20, 0), list[int]()
     while page.next > 0:
-        page = fill_page_backwards(data, Page([], page.next, 0), wanted, 0)
+        page, _ = fill_page(data, Page([], page.next, 0), wanted, 0)
         seen += [record["offset"] for record in page.records]
     assert seen == list(range(19, -1, -1))
 

@@ -45,8 +45,9 @@ async def list_offsets(context: LogContext, request: ServiceRequest[ListOffsetsR
         async with semaphore:
             return await _find(context, query, committed, peer)
 
-    if len(message.partitions) == 1:
-        return Reply(ListOffsetsResponse([await _find(context, message.partitions[0], committed, peer)]))
+    # A task costs more than a query that needs no disk.
+    if len(message.partitions) == 1 or all(query.at in (AT_EARLIEST, AT_LATEST) for query in message.partitions):
+        return Reply(ListOffsetsResponse([await _find(context, it, committed, peer) for it in message.partitions]))
     return Reply(ListOffsetsResponse(await asyncio.gather(*map(find_limited, message.partitions))))
 
 
