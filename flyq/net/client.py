@@ -212,7 +212,8 @@ class ClientConnection(FrameConnection):
             if self.throttle.write_rate:
                 self.throttle.on_acks0_write(sum(map(len, payload)))
             future.set_result((message, memoryview(b"")))
-        self.send_frame(Kind.REQUEST, api.key, api.max_version, correlation_id, encode_message(message), payload)
+        version = apis.version_for(api, message)
+        self.send_frame(Kind.REQUEST, api.key, version, correlation_id, encode_message(message), payload)
         return future
 
     async def call(self, api: apis.Api, message: Message, response: type[M], *, timeout: float) -> M:

@@ -50,11 +50,13 @@ class Api(NamedTuple, Generic[Q, R]):
 
 
 APIS: dict[int, Api] = {}
+SHARED_LOOKUP = 2
+"""The version from which a lookup may name several partitions."""
 
 
-def _register(key: int, name: str, request: type[Q], response: type[R]) -> Api[Q, R]:
+def _register(key: int, name: str, request: type[Q], response: type[R], max_version: int = 1) -> Api[Q, R]:
     assert key not in APIS, f"API key {key} is already in use"
-    api = APIS[key] = Api(key, name, request, response)
+    api = APIS[key] = Api(key, name, request, response, 1, max_version)
     return api
 
 
@@ -88,7 +90,7 @@ DELETE_GROUPS = _register(26, "delete_groups", o.DeleteGroupsRequest, o.GroupRes
 REMOVE_MEMBERS = _register(27, "remove_members", o.RemoveMembersRequest, o.RemoveMembersResponse)
 RESET_OFFSETS = _register(28, "reset_offsets", o.ResetOffsetsRequest, o.GroupResult)
 ALTER_GROUP = _register(29, "alter_group", o.AlterGroupRequest, o.GroupResult)
-LOOKUP = _register(30, "lookup", lk.LookupRequest, lk.LookupResponse)
+LOOKUP = _register(30, "lookup", lk.LookupRequest, lk.LookupResponse, SHARED_LOOKUP)
 DESCRIBE_COMPACTION = _register(32, "describe_compaction", k.DescribeCompactionRequest, k.DescribeCompactionResponse)
 RUN_COMPACTION = _register(33, "run_compaction", k.RunCompactionRequest, k.RunCompactionResponse)
 DESCRIBE_BROKER = _register(34, "describe_broker", b.DescribeBrokerRequest, b.DescribeBrokerResponse)
@@ -157,6 +159,11 @@ def find_api(key: int, version: int) -> Api:
             {"api": key, "min_version": api.min_version, "max_version": api.max_version},
         )
     return api
+
+
+def version_for(api: Api, message: m.Message) -> int:
+    """Return the lowest version that can carry a request, so that the most brokers accept it."""
+    return SHARED_LOOKUP if type(message) is lk.LookupRequest and len(message.partitions) > 1 else api.min_version
 
 
 def api_ranges() -> list[m.ApiRange]:

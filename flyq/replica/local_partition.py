@@ -7,7 +7,8 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Hashable
 from typing import Protocol, TypeVar
 
-from flyq.model.errors import CorruptLog, StorageFailed
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptLog, OffsetOutOfRange, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.messages.transaction import ProducerInfo
 from flyq.model.remote_log import RemoteLog
@@ -171,10 +172,25 @@ class LocalPartition:
     ) -> StoredBatches:
         """Read the whole batches just before offset `before`. Raises the same errors as `read`."""
         log, end = self.log, self.check_read(before, leader_epoch, -1, committed)
-        job = self._context.reads.read(self.topic, log.read_backwards, min(before, end), max_bytes, end, peer=peer)
-        batches = StoredBatches(await self._from_disk(job))
+        before = min(before, end)
+        if len(newest := self._cached_batch(before - 1, end)) >= max(max_bytes, 1):
+            batches = StoredBatches([newest])  # no other batch fits, and a thread would cost more than this read
+        else:
+            job = self._context.reads.read(self.topic, log.read_backwards, before, max_bytes, end, peer=peer)
+            batches = StoredBatches(await self._from_disk(job))
         batches.is_aborted = log.is_aborted if log.has_transactions else None
         return batches
+
+    def _cached_batch(self, offset: int, watermark: int) -> Buffer:
+        """Return the batch that contains `offset`, or nothing if it is not in the log or in the page cache."""
+        try:
+            result = self.log.read(offset, 1, watermark, cached_only=True)
+        except OffsetOutOfRange:
+            return b""
+        except (CorruptLog, StorageFailed) as error:
+            self._on_read_error(error)
+            raise
+        return b"" if result is None else result.data
 
     async def _from_disk(self, job: Awaitable[T]) -> T:
         try:

@@ -2,86 +2,79 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator, Sequence
-from itertools import pairwise
+from functools import partial
+from itertools import chain, dropwhile, pairwise
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
-from flyq.client.consumer.decode import check, to_records
+from flyq.client.consumer.decode import read_run
 from flyq.client.consumer.formats import request_records
+from flyq.client.consumer.merge import Stream, merged
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, FlyqError, NotAvailable
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB
 from flyq.model.log_start import overtaking_start
-from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.model.messages.core import (
+    AT_EARLIEST,
+    AT_LATEST,
+    ONE_BATCH,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchResult,
+    error_fields,
+)
 from flyq.protocol import apis
-from flyq.records.header import BatchHeader, iter_headers
+from flyq.records.header import iter_headers
 
-_FIRST_FETCH_BYTES = 64 * KIB
-"""The size of the first fetch, small because most callers want few records. The size doubles with each fetch."""
+_MIN_FIRST_FETCH_BYTES, _MAX_FIRST_FETCH_BYTES = 64 * KIB, 256 * KIB
+"""The size of a partition's first own fetch, which depends on the wanted records. It doubles with each further one."""
+_ASSUMED_RECORD_BYTES = KIB
+_MAX_SHARED_PARTITIONS = 64
+"""The partitions that are fetched together. A broker reads them in turn, and must respond within one time limit."""
+_MAX_SHARED_FETCHES = 2
+"""How often a partition gets one batch in a shared fetch. The newest batch is often only a transaction marker."""
 
 
-class _BackwardReader:
+class _BackwardReader(Stream):
     """Reads one partition from `end` (exclusive) down to `start`."""
 
-    def __init__(self, cluster: Cluster, settings: ConsumerSettings, tp: TopicPartition, start: int, end: int) -> None:
-        self.tp = tp
-        self.records: list[ConsumerRecord] = []  # oldest first, consumed from the end
-        self._cluster = cluster
+    def __init__(self, settings: ConsumerSettings, tp: TopicPartition, start: int, end: int, count: int) -> None:
+        """`count` is the number of records that this partition is expected to supply."""
+        super().__init__(tp)
+        self.end = end
+        self.is_complete = end <= start
+        self.fetches = 0
         self._settings = settings
         self._start = start
-        self._end = end
-        self._fetch_bytes = min(_FIRST_FETCH_BYTES, settings.max_partition_fetch_bytes)
+        self._fetch_bytes = min(max(count * _ASSUMED_RECORD_BYTES, _MIN_FIRST_FETCH_BYTES), _MAX_FIRST_FETCH_BYTES)
 
-    async def fill(self) -> bool:
-        """Fetch until a record is buffered. Return False if no records remain down to `start`."""
-        settings = self._settings
-        while not self.records and self._end > self._start:
-            if not (payload := await self._fetch()):
-                self._end = self._start
-                break
-            batches = self._batches(payload)
-            for data, header in batches:
-                check(data, header, check_crc=settings.check_crcs, max_decompressed=settings.max_decompressed_bytes)
-                records = to_records(self.tp.topic, self.tp.partition, data, header, self._start)
-                self.records += [record for record in records if record.offset < self._end]
-            self._end = max(self._start, batches[0][1].base_offset)
-            self._fetch_bytes = min(self._fetch_bytes * 2, settings.max_partition_fetch_bytes)
-        return bool(self.records)
+    def next_fetch_bytes(self) -> int:
+        size = min(self._fetch_bytes, self._settings.max_partition_fetch_bytes)
+        self._fetch_bytes = 2 * size
+        return size
 
-    def _batches(self, payload: memoryview) -> list[tuple[memoryview, BatchHeader]]:
-        """Split a response into batches. Raises `CorruptBatch` unless they are contiguous and reach `_end`."""
-        batches = [(payload[position : position + header.size], header) for position, header in iter_headers(payload)]
-        contiguous = all(
-            previous.next_offset == following.base_offset for (_, previous), (_, following) in pairwise(batches)
-        )
-        if not contiguous or not batches[-1][1].base_offset < self._end <= batches[-1][1].next_offset:
-            raise CorruptBatch(f"{self.tp}: the batches before offset {self._end} are not contiguous")
-        return batches
-
-    async def _fetch(self) -> memoryview:
-        """Return the batches before `_end`, or nothing if they were deleted meanwhile."""
-        payloads = [memoryview(b"")]
-
-        async def send_request(connection: Connection, leaders: list[LeaderRef]) -> list[FetchResult]:
-            part = FetchPartition(
-                leaders[0].topic_id, self.tp.partition, self._end, self._fetch_bytes, leaders[0].leader_epoch
-            )
-            request = FetchRequest([part], 0, 1, self._settings.fetch_max_bytes, backwards=True)
-            request.read_uncommitted = self._settings.read_uncommitted
-            response, payload = await request_records(self._cluster, connection, apis.FETCH, request, FetchResponse)
-            if overtaking_start(response.partitions[0], self._end, backwards=True) is not None:
-                return [FetchResult(topic_id=part.topic_id, partition=part.partition)]
-            if not payload and not response.partitions[0].error:
-                raise NotAvailable(f"{self.tp}: offset {self._end - 1} is not yet readable on the new leader")  # C2
-            payloads[:] = [payload]
-            return response.partitions
-
-        raise_first_error(await request_leaders(self._cluster, [self.tp], send_request))
-        return payloads[0]
+    def accept(self, data: memoryview) -> None:
+        """Take the batches before `end`. Raises `CorruptBatch` unless they are valid, contiguous and reach `end`."""
+        headers, end = [header for _, header in iter_headers(data)], self.end
+        contiguous = all(previous.next_offset == following.base_offset for previous, following in pairwise(headers))
+        if not headers or not contiguous or not headers[-1].base_offset < end <= headers[-1].next_offset:
+            raise CorruptBatch(f"{self.tp}: the batches before offset {end} are not contiguous")
+        data, runs = data[: sum(header.size for header in headers)], []
+        while data:
+            records, size, _ = read_run(self.tp, data, self._start, sys.maxsize, self._settings)
+            runs.append(records)
+            data = data[size:]
+        newest_first = chain.from_iterable(map(reversed, reversed(runs)))
+        self.put(dropwhile(lambda record: record.offset >= end, newest_first))
+        self.end = headers[0].base_offset
+        self.is_complete = self.end <= self._start
+        self.fetches += 1
 
 
 async def read_backwards(
@@ -96,15 +89,50 @@ async def read_backwards(
     starts = await list_offsets(cluster, dict.fromkeys(tps, AT_EARLIEST))
     raise_first_error(starts)
     readers = []
-    for tp in tps:
+    for tp in dict.fromkeys(tps):
         start, end = starts[tp], ends[tp]
         if not isinstance(start, FlyqError) and not isinstance(end, FlyqError):
-            readers.append(_BackwardReader(cluster, settings, tp, start.offset, end.offset))
-    remaining = count
-    while remaining > 0:
-        readers = [reader for reader in readers if await reader.fill()]
-        if not readers:
-            return
-        newest = max(readers, key=lambda reader: reader.records[-1].timestamp)
-        yield newest.records.pop()
-        remaining -= 1
+            readers.append(_BackwardReader(settings, tp, start.offset, end.offset, count // len(tps)))
+    async for record in merged(readers, partial(_fill, cluster, settings), count, newest_first=True):
+        yield record
+
+
+async def _fill(cluster: Cluster, settings: ConsumerSettings, readers: Sequence[_BackwardReader]) -> None:
+    """Fetch until each reader has a record or is complete."""
+    for first in range(0, len(readers), _MAX_SHARED_PARTITIONS):
+        group = readers[first : first + _MAX_SHARED_PARTITIONS]
+        while group := [reader for reader in group if reader.needs_fetch]:
+            shared = [reader for reader in group if reader.fetches < _MAX_SHARED_FETCHES]
+            await _fetch(cluster, settings, {reader.tp: reader for reader in shared or group[:1]})
+
+
+async def _fetch(cluster: Cluster, settings: ConsumerSettings, readers: dict[TopicPartition, _BackwardReader]) -> None:
+    """Send one request to each leader. A reader for which its response has no room stays unchanged."""
+    # To start, the merge needs only the newest record of each partition.
+    sizes = {tp: ONE_BATCH if len(readers) > 1 else reader.next_fetch_bytes() for tp, reader in readers.items()}
+    batches: dict[TopicPartition, memoryview] = {}
+
+    async def send_request(connection: Connection, leaders: list[LeaderRef]) -> list[FetchResult]:
+        parts = [
+            FetchPartition(ref.topic_id, ref.tp.partition, readers[ref.tp].end, sizes[ref.tp], ref.leader_epoch)
+            for ref in leaders
+        ]
+        request = FetchRequest(parts, 0, 1, settings.fetch_max_bytes, backwards=True)
+        request.read_uncommitted = settings.read_uncommitted
+        response, payloads = await request_records(cluster, connection, apis.FETCH, request, FetchResponse)
+        results = []
+        for ref, result, data in zip(leaders, response.partitions, payloads, strict=True):
+            reader = readers[ref.tp]
+            if overtaking_start(result, reader.end, backwards=True) is not None:
+                reader.is_complete, result = True, FetchResult()
+            elif data:
+                batches[ref.tp] = data
+            elif not result.error and not any(payloads):  # C2
+                error = NotAvailable(f"offset {reader.end - 1} is not yet readable on the new leader")
+                result = FetchResult(**error_fields(error))
+            results.append(result)
+        return results
+
+    raise_first_error(await request_leaders(cluster, readers, send_request))
+    for tp, data in batches.items():
+        readers[tp].accept(data)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import accumulate, pairwise
 from typing import TypeVar
 
 from msgspec.structs import replace
@@ -18,9 +19,13 @@ R = TypeVar("R", FetchResponse, LookupResponse)
 
 async def request_records(
     cluster: Cluster, connection: Connection, api: Api, request: FetchRequest | LookupRequest, response_type: type[R]
-) -> tuple[R, memoryview]:
-    """Like `Cluster.request`, but repeat the request if only the stored format can hold the records."""
+) -> tuple[R, list[memoryview]]:
+    """Like `Cluster.request`, but return the batches of each result separately.
+
+    The request is repeated if only the stored format can hold the records.
+    """
     response, payload = await cluster.request(connection, api, request, response_type)
     if any(result.details and result.details.get("valid") for result in response.partitions):
-        return await cluster.request(connection, api, replace(request, formats=ALL_FORMATS), response_type)
-    return response, payload
+        response, payload = await cluster.request(connection, api, replace(request, formats=ALL_FORMATS), response_type)
+    positions = accumulate((result.size for result in response.partitions), initial=0)
+    return response, [payload[start:end] for start, end in pairwise(positions)]

@@ -7,21 +7,25 @@ at a time, up to the end offset that it had at the start of the lookup.
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from functools import partial
+from operator import attrgetter
 
 import msgspec
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
-from flyq.client.consumer.decode import check, to_records
+from flyq.client.consumer.decode import read_run
 from flyq.client.consumer.formats import request_records
+from flyq.client.consumer.merge import Stream, merged
 from flyq.client.records import ConsumerRecord
-from flyq.client.settings import reads_uncommitted
+from flyq.client.settings import ConsumerSettings, reads_uncommitted
 from flyq.model.errors import CorruptBatch, UnknownPartition, UsageError
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
+from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_PARTITIONS, MAX_LOOKUP_VALUE
 from flyq.model.messages.core import READ_COMMITTED
 from flyq.model.messages.lookup import (
     DEFAULT_START,
@@ -34,8 +38,8 @@ from flyq.model.messages.lookup import (
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
 
-_MAX_CONCURRENT_PARTITIONS = 8
-"""The number of partitions queried concurrently. The limit bounds the memory used by responses in flight."""
+_MAX_SINGLE_REQUESTS = 8
+"""The requests in flight to a broker that searches one partition per request. This bounds the responses' memory."""
 _MAX_PAGE_BYTES = 1 << 20
 
 
@@ -79,61 +83,37 @@ def build_query(
     return LookupQuery(field, data, prefix, newest_first, limit, start_offsets, max_decompressed_bytes, uncommitted)
 
 
-class _PartitionMatches:
+class _PartitionMatches(Stream):
     """The matching records of one partition, fetched one page at a time."""
 
-    def __init__(self, cluster: Cluster, tp: TopicPartition, query: LookupQuery) -> None:
-        self.records: deque[ConsumerRecord] = deque()
-        self._cluster = cluster
-        self._tp = tp
-        self._query = query
-        self._start = query.start.get(tp.partition, DEFAULT_START)
+    def __init__(self, tp: TopicPartition, query: LookupQuery, settings: ConsumerSettings) -> None:
+        super().__init__(tp)
+        self.start = query.start.get(tp.partition, DEFAULT_START)
+        self._newest_first = query.newest_first
+        self._settings = settings
         self._end = -1
-        self._done = False
 
-    async def fill(self) -> bool:
-        """Fetch pages until a record is buffered. Return False if there are no more matches."""
-        while not self.records and not self._done:
-            result, payload = await self._page()
-            if self._end < 0:
-                self._end = result.high_watermark
-            self.records.extend(self._decoded(result, payload))
-            self._start = result.next
-            self._done = result.next == SEARCH_COMPLETE or (not self._query.newest_first and result.next >= self._end)
-        return bool(self.records)
+    def accept(self, result: LookupResult, payload: memoryview) -> None:
+        """Take the next page. Raises `CorruptBatch`."""
+        if self._end < 0:
+            self._end = result.high_watermark
+        self.put(iter(self._records_at([offset for offset in result.offsets if offset < self._end], payload)))
+        self.start = result.next
+        self.is_complete = result.next == SEARCH_COMPLETE or (not self._newest_first and result.next >= self._end)
 
-    def _decoded(self, result: LookupResult, payload: memoryview) -> list[ConsumerRecord]:
-        by_offset: dict[int, ConsumerRecord] = {}
-        hits = set(result.offsets)
+    def _records_at(self, offsets: list[int], payload: memoryview) -> list[ConsumerRecord]:
+        """Decode only the matches. The batches are in the order of `offsets`."""
+        found: list[ConsumerRecord] = []
         for position, header in iter_headers(payload):
-            batch = payload[position : position + header.size]
-            check(batch, header, check_crc=True, max_decompressed=self._query.max_decompressed_bytes)
-            records = to_records(self._tp.topic, self._tp.partition, batch, header, 0)
-            by_offset.update((record.offset, record) for record in records if record.offset in hits)
-        try:
-            return [by_offset[offset] for offset in result.offsets if offset < self._end]
-        except KeyError as error:
-            raise CorruptBatch(f"{self._tp}: the lookup response is missing the record at offset {error}") from None
-
-    async def _page(self) -> tuple[LookupResult, memoryview]:
-        query, payloads = self._query, [memoryview(b"")]
-        limit = MAX_LOOKUP_HITS if query.limit is None else max(1, min(query.limit, MAX_LOOKUP_HITS))
-
-        async def send_request(connection: Connection, leaders: list[LeaderRef]) -> list[LookupResult]:
-            part = LookupPartition(leaders[0].topic_id, self._tp.partition, self._start, leaders[0].leader_epoch)
-            request = LookupRequest(
-                [part], query.field, query.value, query.prefix, query.newest_first, limit, _MAX_PAGE_BYTES
-            )
-            request.read_uncommitted = query.read_uncommitted
-            response, payload = await request_records(self._cluster, connection, apis.LOOKUP, request, LookupResponse)
-            payloads[0] = payload
-            return response.partitions
-
-        outcome = await request_leaders(self._cluster, [self._tp], send_request)
-        raise_first_error(outcome)
-        result = outcome[self._tp]
-        assert isinstance(result, LookupResult)
-        return result, payloads[0]
+            records, _, _ = read_run(self.tp, payload[position : position + header.size], 0, 1, self._settings)
+            for offset in offsets[len(found) :]:
+                index = bisect_left(records, offset, key=attrgetter("offset"))
+                if index == len(records) or (record := records[index]).offset != offset:
+                    break
+                found.append(record)
+        if len(found) < len(offsets):
+            raise CorruptBatch(f"{self.tp}: the lookup response is missing the record at offset {offsets[len(found)]}")
+        return found
 
 
 async def look_up(
@@ -148,36 +128,54 @@ async def look_up(
     for number in (*numbers, *query.start):
         if not 0 <= number < count:
             raise UnknownPartition(f"topic {topic} has partitions 0 to {count - 1}, not {number}")
-    streams = [_PartitionMatches(cluster, TopicPartition(topic, number), query) for number in numbers]
-    remaining = query.limit
-    empty: Sequence[_PartitionMatches] = streams
-    while remaining is None or remaining > 0:
-        if empty:
-            await _fill(empty)
-        streams = [stream for stream in streams if stream.records]
-        if not streams:
-            return
-        if query.newest_first:
-            chosen = max(streams, key=lambda stream: stream.records[0].timestamp)
-        else:
-            chosen = min(streams, key=lambda stream: stream.records[0].timestamp)
-        yield chosen.records.popleft()
-        empty = () if chosen.records else (chosen,)
-        if remaining is not None:
-            remaining -= 1
+    settings = ConsumerSettings(max_decompressed_bytes=query.max_decompressed_bytes)
+    streams = [_PartitionMatches(TopicPartition(topic, number), query, settings) for number in numbers]
+    async for record in merged(streams, partial(_fill, cluster, query), query.limit, newest_first=query.newest_first):
+        yield record
 
 
-async def _fill(streams: Sequence[_PartitionMatches]) -> None:
-    """Fill the streams concurrently. The first error cancels the remaining fetches and is raised."""
-    semaphore = asyncio.Semaphore(_MAX_CONCURRENT_PARTITIONS)
+async def _fill(cluster: Cluster, query: LookupQuery, streams: Sequence[_PartitionMatches]) -> None:
+    """Fetch pages until each stream has a record or is complete."""
+    waiting, width = deque(stream for stream in streams if stream.needs_fetch), MAX_LOOKUP_PARTITIONS
+    while waiting:
+        group = [waiting.popleft() for _ in range(min(width, len(waiting)))]
+        searched = await _fetch_pages(cluster, query, {stream.tp: stream for stream in group})
+        waiting.extend(stream for stream in group if stream.needs_fetch)
+        # Asking for all partitions again after each full response would take quadratic time.
+        width = min(2 * max(searched, _MAX_SINGLE_REQUESTS), MAX_LOOKUP_PARTITIONS)
 
-    async def fill_stream(stream: _PartitionMatches) -> None:
-        async with semaphore:
-            await stream.fill()
 
-    try:
-        async with asyncio.TaskGroup() as group:
-            for stream in streams:
-                group.create_task(fill_stream(stream))
-    except BaseExceptionGroup as errors:
-        raise errors.exceptions[0] from None
+async def _fetch_pages(cluster: Cluster, query: LookupQuery, streams: dict[TopicPartition, _PartitionMatches]) -> int:
+    """Ask each leader for the next page of its partitions. Return how many partitions were searched."""
+    limit = MAX_LOOKUP_HITS if query.limit is None else max(1, min(query.limit, MAX_LOOKUP_HITS))
+    pages: dict[TopicPartition, tuple[LookupResult, memoryview]] = {}
+
+    async def send_request(connection: Connection, leaders: list[LeaderRef]) -> list[LookupResult]:
+        parts = [
+            LookupPartition(ref.topic_id, ref.tp.partition, streams[ref.tp].start, ref.leader_epoch) for ref in leaders
+        ]
+        request = LookupRequest(
+            parts, query.field, query.value, query.prefix, query.newest_first, limit, _MAX_PAGE_BYTES
+        )
+        request.read_uncommitted = query.read_uncommitted
+        response, payloads = await request_records(cluster, connection, apis.LOOKUP, request, LookupResponse)
+        for ref, result, payload in zip(leaders, response.partitions, payloads, strict=True):
+            if not result.error and not result.deferred:
+                pages[ref.tp] = result, payload
+        return response.partitions
+
+    async def send_requests(connection: Connection, leaders: list[LeaderRef]) -> list[LookupResult]:
+        if any(api.key == apis.LOOKUP.key and api.max_version >= apis.SHARED_LOOKUP for api in connection.hello.apis):
+            return await send_request(connection, leaders)
+        requests = [asyncio.ensure_future(send_request(connection, [ref])) for ref in leaders[:_MAX_SINGLE_REQUESTS]]
+        try:
+            results = [result for (result,) in await asyncio.gather(*requests)]
+        finally:
+            for request in requests:
+                request.cancel()
+        return results + [LookupResult(deferred=True)] * (len(leaders) - len(results))
+
+    raise_first_error(await request_leaders(cluster, streams, send_requests))
+    for tp, page in pages.items():
+        streams[tp].accept(*page)
+    return len(pages)

@@ -1,13 +1,16 @@
-"""`GET /v1/topics/{name}/lookup`: paginated secondary index lookups, one partition at a time."""
+"""`GET /v1/topics/{name}/lookup`: paginated secondary index lookups, in the order of the partitions."""
 
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
+from contextlib import suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Any
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from flyq.gateway.dispatcher import RequestDispatcher, partition_of, reads_uncommitted
 from flyq.gateway.query import flag
@@ -17,8 +20,9 @@ from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
 from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch, InvalidRequest
-from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
+from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest
+from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_PARTITIONS, MAX_LOOKUP_VALUE, MIB
+from flyq.model.messages.core import TopicInfo
 from flyq.model.messages.lookup import DEFAULT_START, SEARCH_COMPLETE, LookupPartition, LookupRequest, LookupResult
 from flyq.protocol import apis
 from flyq.records.decoding import budget
@@ -65,6 +69,7 @@ class RestLookup:
         limit, deadline = template.limit, loop.time() + _PAGE_SECONDS
         records: list[dict[str, Any]] = []
         bytes_left = _PAGE_BYTES
+        probe = _Probe(self._dispatch, self._queue, request, topic, template)
         while position < len(partition_ids):
             template.partitions = [LookupPartition(topic.topic_id, partition_ids[position], start)]
             template.limit = limit - len(records)
@@ -81,6 +86,8 @@ class RestLookup:
                 break
             if result.next == SEARCH_COMPLETE:
                 position, start = position + 1, DEFAULT_START
+                if not matches and loop.time() < deadline:  # a rare value is absent from most partitions
+                    position += await probe.count_without_match(partition_ids[position:], deadline)
             else:
                 start = result.next
             if len(records) >= limit or bytes_left <= 0 or loop.time() >= deadline:
@@ -89,6 +96,47 @@ class RestLookup:
         return json_response(
             {"records": records, "cursor": cursor, **unavailable.fields(partition_count=len(topic.partitions))}
         )
+
+
+class _Probe:
+    """Finds the partitions that need no search of their own, with one request to each leader."""
+
+    def __init__(
+        self,
+        dispatch: RequestDispatcher,
+        queue: ClientQueue,
+        request: web.Request,
+        topic: TopicInfo,
+        query: LookupRequest,
+    ) -> None:
+        self._dispatch = dispatch
+        self._queue = queue
+        self._request = request
+        self._topic = topic
+        self._query = query
+        self._has_no_match: dict[int, bool] = {}
+
+    async def count_without_match(self, partitions: list[int], deadline: float) -> int:
+        """Return how many of the first `partitions` are known to have no match by the event loop time `deadline`."""
+        if partitions and partitions[0] not in self._has_no_match:
+            by_leader: dict[int | None, list[LookupPartition]] = defaultdict(list)
+            for partition in partitions[:MAX_LOOKUP_PARTITIONS]:
+                self._has_no_match[partition] = False
+                leader = self._topic.partitions[partition].leader
+                by_leader[leader].append(LookupPartition(self._topic.topic_id, partition))
+            with suppress(TimeoutError):  # a leader that hangs must not delay the partitions before its own
+                async with asyncio.timeout_at(deadline), self._queue.turn(peer_of(self._request)):
+                    await asyncio.gather(*map(self._ask, by_leader.values()))
+        return sum(1 for _ in takewhile(self._has_no_match.get, partitions))
+
+    async def _ask(self, partitions: list[LookupPartition]) -> None:
+        """Ask one leader. An error is left to the partition's own search, as is that of an older broker."""
+        with suppress(FlyqError):
+            message = replace(self._query, partitions=partitions, limit=1)
+            found, _ = await self._dispatch(self._request, apis.LOOKUP, message)
+            for result in found.partitions:
+                if not (result.error or result.deferred or result.offsets) and result.next == SEARCH_COMPLETE:
+                    self._has_no_match[result.partition] = True
 
 
 def _parse_query(query: Any) -> LookupRequest:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, field
 
-from flyq.model.limits import MAX_LOOKUP_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
+from flyq.model.limits import MAX_LOOKUP_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_PARTITIONS, MAX_LOOKUP_VALUE
 from flyq.model.messages.core import NO_EPOCH, Epoch, Formats, Message, Name, PartitionRef, PartitionResult
 
 DEFAULT_START = -1
@@ -16,7 +16,7 @@ SEARCH_COMPLETE = -1
 
 
 class LookupPartition(PartitionRef):
-    """The partition to search.
+    """A partition to search.
 
     `start` is the first offset to search. With `newest_first`, the search goes backwards from just below `start`. To
     continue a search, set `start` to the previous result's `next`.
@@ -27,13 +27,14 @@ class LookupPartition(PartitionRef):
 
 
 class LookupRequest(Message):
-    """Finds the records of one partition whose `field` equals `value` or, with `prefix`, starts with it.
+    """Finds the records whose `field` equals `value` or, with `prefix`, starts with it.
 
-    The response has at most `limit` records, in batches of about `max_bytes` in total. Without `read_uncommitted`,
-    aborted records never match, and the search and the result's `high_watermark` end at the last stable offset.
+    Each partition's result has at most `limit` records, in batches of about `max_bytes` in total. Without
+    `read_uncommitted`, aborted records never match, and the search and the result's `high_watermark` end at the last
+    stable offset. A request with several partitions needs version 2 of the API.
     """
 
-    partitions: Annotated[list[LookupPartition], Meta(min_length=1, max_length=1)]
+    partitions: Annotated[list[LookupPartition], Meta(min_length=1, max_length=MAX_LOOKUP_PARTITIONS)]
     field: Name
     value: Annotated[bytes, Meta(max_length=MAX_LOOKUP_VALUE)]
     prefix: bool = False
@@ -48,12 +49,13 @@ class LookupResult(PartitionResult):
     """The matching records.
 
     Attributes:
-        size: The payload's size in bytes. The payload holds each batch that has a match once, in the order of
-            `offsets`.
+        size: The size in bytes of this partition's part of the payload. It holds each batch that has a match once, in
+            the order of `offsets`.
         offsets: The offsets of the matches, in the requested order.
         next: The `start` with which to continue, or `SEARCH_COMPLETE`.
         indexed_to: The secondary index covers all offsets below this offset.
         scanned: Bytes that were read to find the matches.
+        deferred: The request reached a limit before this partition, so ask for it again. No other field applies.
     """
 
     size: int = 0
@@ -63,9 +65,10 @@ class LookupResult(PartitionResult):
     log_start_offset: int = -1
     indexed_to: int = -1
     scanned: int = 0
+    deferred: bool = False
 
 
 class LookupResponse(Message):
-    """The result for the request's single partition."""
+    """One result per partition, in request order, which is also the order of the payload."""
 
     partitions: list[LookupResult]

@@ -42,6 +42,10 @@ class IoThrottle:
         self._throttle = throttle
         self._last_slept_at = clock.monotonic()
 
+    def continue_with(self, log: Log) -> None:
+        """Work on another log. The time worked since the last sleep still counts."""
+        self._log = log
+
     def __call__(self, size: int) -> None:
         if self._stopping.is_set() or self._log.closed:
             raise Stopped

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from typing import TypeVar
+
+from msgspec.structs import replace
 
 from flyq.host.clock import Clock
 from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
-from flyq.model.errors import BrokerBusy, BrokerShuttingDown, LogClosed, StorageFailed
+from flyq.model.errors import BrokerBusy, BrokerShuttingDown, FlyqError, LogClosed, StorageFailed
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField
+from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_SCAN_BYTES
 from flyq.model.request import Peer
 from flyq.replica.maintenance.io_throttle import IoThrottle, Stopped
 from flyq.secondary.partition_index import PartitionIndex
@@ -26,10 +30,12 @@ from flyq.storage.files.log_types import IndexGap
 from flyq.storage.log.log import Log
 
 LOOKUP_SECONDS = 2.0
-"""Time limit for one lookup. A lookup that reaches the limit returns the position at which to resume."""
+"""Time limit for one request. A search that reaches the limit returns the position at which to resume."""
 LOOKUP_THREADS = 2
 MAX_QUEUED_LOOKUPS = 64
 """The maximum number of lookups that wait for a thread. Further ones fail with `BrokerBusy`."""
+_MAX_REQUEST_HITS = 16 * MAX_LOOKUP_HITS
+"""No further partition is searched after this many matches, because the event loop encodes their offsets."""
 VERIFY_SECONDS = 5.0
 """Approximate time limit for one request to verify an index."""
 
@@ -66,26 +72,60 @@ class Lookups:
         for removed in self.indexes.keys() - partitions:
             del self.indexes[removed]
 
-    async def look_up(self, log: Log, query: Query, peer: Peer) -> SearchResult:
-        """Run `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
+    async def look_up(
+        self, queries: Sequence[tuple[Log, Query]], max_bytes: int, peer: Peer
+    ) -> list[SearchResult | FlyqError]:
+        """Search the logs in turn, in one thread, until their batches reach `max_bytes` or another limit is reached.
+
+        Returns the outcomes of the first queries, and at least one. An outcome may be `BrokerShuttingDown`,
+        `CorruptLog`, `LogClosed`, `NotReady` or `StorageFailed`. Raises `BrokerBusy`, `BrokerShuttingDown`.
+        """
         if self._in_flight >= MAX_QUEUED_LOOKUPS + LOOKUP_THREADS:
             raise BrokerBusy(f"too many lookups are in flight ({self._in_flight}); retry with backoff")
-        index = self.index_of(log)
+        work = partial(self._search_in_turn, [(self.index_of(log), query) for log, query in queries], max_bytes)
         self._in_flight += 1
         try:
             async with self._lookup_queue.turn(peer):
-                return await self._run(self._pool, LOOKUP_SECONDS, log, partial(search, index, query))
+                return await self._run(self._pool, LOOKUP_SECONDS, queries[0][0], work)
         finally:
             self._in_flight -= 1
+
+    def _search_in_turn(
+        self,
+        queries: list[tuple[PartitionIndex, Query]],
+        bytes_left: int,
+        pace: IoThrottle,
+        deadline_passed: Callable[[], bool],
+    ) -> list[SearchResult | FlyqError]:
+        outcomes: list[SearchResult | FlyqError] = []
+        scanned = hits = 0
+        for index, query in queries:
+            if query.max_bytes > bytes_left:
+                query = replace(query, max_bytes=bytes_left)
+            pace.continue_with(index.log)
+            try:
+                with self._client_errors(index.log):
+                    pace(0)  # a search without candidates reads no batch, and so would never sleep
+                    found = search(index, query, pace, deadline_passed)
+            except FlyqError as error:
+                outcomes.append(error)
+            else:
+                outcomes.append(found)
+                bytes_left -= sum(map(len, found.batches))
+                scanned, hits = scanned + found.scanned, hits + len(found.offsets)
+            if bytes_left <= 0 or scanned >= MAX_LOOKUP_SCAN_BYTES or hits >= _MAX_REQUEST_HITS or deadline_passed():
+                break
+        return outcomes
 
     async def verify(self, log: Log, field: IndexField, offset: int, peer: Peer) -> tuple[list[IndexGap], int]:
         """Compare the index of `field` with the log, starting at `offset`. See `check_field` for the result.
 
         Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`.
         """
-        index = self.index_of(log)
+        work = partial(check_field, self.index_of(log), field, offset)
         async with self._verify_queue.turn(peer):
-            return await self._run(self._verify_pool, VERIFY_SECONDS, log, partial(check_field, index, field, offset))
+            with self._client_errors(log):
+                return await self._run(self._verify_pool, VERIFY_SECONDS, log, work)
 
     async def _run(
         self, pool: Executor, seconds: float, log: Log, work: Callable[[IoThrottle, Callable[[], bool]], T]
@@ -99,8 +139,13 @@ class Lookups:
 
         if self.stopping.is_set():
             raise BrokerShuttingDown
+        return await self._loop.run_in_executor(pool, paced)
+
+    @contextmanager
+    def _client_errors(self, log: Log) -> Iterator[None]:
+        """Convert the errors of work on `log` to those that a client can be given."""
         try:
-            return await self._loop.run_in_executor(pool, paced)
+            yield
         except Stopped:
             if self.stopping.is_set():
                 raise BrokerShuttingDown from None

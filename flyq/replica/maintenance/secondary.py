@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 
-from flyq.model.errors import CorruptLog
+from flyq.model.errors import CorruptLog, FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields
 from flyq.model.request import Peer
@@ -40,14 +40,16 @@ class SecondaryIndexes:
     def _describe(self, partition: Partition) -> list[FieldDescription]:
         return self._lookups.index_of(partition.log).describe(index_fields(partition.config.index_secondary))
 
-    async def look_up(self, partition_id: PartitionId, query: Query, peer: Peer) -> SearchResult:
-        """Search a partition that this broker leads. Raises the errors of `Lookups.look_up`."""
-        partition = self._partitions.get(partition_id)
-        try:
-            return await self._lookups.look_up(partition.log, query, peer)
-        except CorruptLog as error:
-            partition.report_corruption(error)
-            raise
+    async def look_up(
+        self, queries: Sequence[tuple[PartitionId, Query]], max_bytes: int, peer: Peer
+    ) -> list[SearchResult | FlyqError]:
+        """Search partitions that this broker leads. See `Lookups.look_up` for the result and the errors."""
+        searches = [(self._partitions.get(partition_id), query) for partition_id, query in queries]
+        outcomes = await self._lookups.look_up([(it.log, query) for it, query in searches], max_bytes, peer)
+        for (partition, _), outcome in zip(searches, outcomes, strict=False):
+            if isinstance(outcome, CorruptLog):
+                partition.report_corruption(outcome)
+        return outcomes
 
     async def verify(
         self, partition_id: PartitionId, field: IndexField, offset: int, peer: Peer

@@ -224,6 +224,8 @@ class LogReader:
             if (found and remaining_bytes < 0) or len(found) == MAX_READ_BATCHES:
                 break
             found.append(data)
+            if remaining_bytes <= 0:  # the next batch would be read only to find that it does not fit
+                break
         return found[::-1]
 
     def _backwards(self, end: int, chunk_bytes: int) -> Iterator[tuple[Buffer, Fields]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -15,9 +16,11 @@ from flyq.app.config import BrokerConfig, StorageSection
 from flyq.broker.services.queues import record_cache
 from flyq.broker.services.reads import disk_reads
 from flyq.client.api import Client
+from flyq.client.consumer.backwards import _BackwardReader
 from flyq.host import cached_reads
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model import errors as e
+from flyq.model.messages.core import ONE_BATCH
 from flyq.storage.tools import offline, verify
 from tests.support.brokers.compacted_topic import CONFIGS, TP, compacted, config, read_all
 from tests.support.timeouts import HANG_SECONDS
@@ -56,6 +59,8 @@ async def test_readers_get_the_newest_of_each_key(broker: Broker, client: Client
         assert (await consumer.getone()).offset == records[0].offset
         backwards = [record.offset async for record in consumer.backwards(len(records))]
         assert backwards == [record.offset for record in reversed(records)]
+        with patch.object(_BackwardReader, "next_fetch_bytes", return_value=ONE_BATCH):  # as for many partitions
+            assert [record.offset async for record in consumer.backwards(1000, TP)] == backwards
     directory = str(tmp_path / "t-0")
     assert [p for p in verify.verify(OsFileSystem(), directory, deep=True) if p.kind != "tail"] == []
     stat = offline.stat(OsFileSystem(), directory)

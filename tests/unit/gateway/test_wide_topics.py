@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import Any
 
@@ -122,3 +123,21 @@ async def test_a_cursor_survives_while_all_its_partitions_are_unavailable(server
 async def test_a_refusal_is_never_a_partial_result(server: Any, api: Api[Any, Any], path: str) -> None:
     fail_partition_1(server, api, NotAuthorized)
     assert (await server.get(f"/v1/topics/t/{path}partial=1"))[0] == 403
+
+
+async def test_a_leader_that_hangs_does_not_hold_up_a_lookup_page(server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.gateway.rest.lookup._PAGE_SECONDS", 0.05)
+    log = Log(server, 3, 1, 1)
+
+    def respond(request: Request[Any]) -> Any:
+        if request.api is not apis.LOOKUP:
+            return log.respond(request)
+        first, *others = request.message.partitions
+        if others:
+            return asyncio.get_running_loop().create_future()
+        return Reply(LookupResponse([LookupResult(next=5) if first.partition else LookupResult()]))
+
+    server.respond = respond
+    status, body = await server.get("/v1/topics/t/lookup?field=key&value=k")
+    assert status == 200
+    assert json.loads(body)["cursor"].startswith("1:")

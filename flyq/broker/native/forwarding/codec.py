@@ -18,7 +18,7 @@ from flyq.model import cbor
 from flyq.model.errors import InvalidRequest, MalformedCbor
 from flyq.model.limits import KIB, MAX_METADATA
 from flyq.model.messages.core import Message
-from flyq.protocol.apis import Api, find_api
+from flyq.protocol.apis import Api, find_api, version_for
 from flyq.protocol.codec import decode_message, encode_message
 from flyq.protocol.request import Peer, Request
 
@@ -67,9 +67,9 @@ def encode_forwarded(
     request: Request, message: Message, *, fetch_id: int = 0, cancel_fetch_id: int = 0, wait_only: bool = False
 ) -> bytes:
     """Encode `message`, the part of `request` for one broker, together with the client's identity."""
-    peer = request.peer
+    peer, version = request.peer, version_for(request.api, message)
     wire = [
-        VERSION, request.api.key, request.version, peer.principal[:512], peer.client_id[:512], peer.remote[:512],
+        VERSION, request.api.key, version, peer.principal[:512], peer.client_id[:512], peer.remote[:512],
         fetch_id, cancel_fetch_id, _WAIT_ONLY if wait_only else 0, encode_message(message),
     ]  # fmt: skip
     return cbor.encode(wire)

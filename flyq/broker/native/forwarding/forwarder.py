@@ -120,6 +120,8 @@ class Forwarding:
         positions_by_broker = group_by_leader(message.partitions, self._leader_of)
         if positions_by_broker.keys() <= {self._broker_id}:
             return self._handle(request)
+        if request.api is apis.LOOKUP and len(positions_by_broker) > 1:
+            return self._handle(request)  # the responses of several leaders together could exceed a frame
         self._check_in_flight_limit(RESERVED_FORWARDS if request.api is apis.FETCH else 0)
         if request.api is apis.FETCH:
             return self._start_tracked(ForwardedFetch(self._fetches, request, positions_by_broker).run())

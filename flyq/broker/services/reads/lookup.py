@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.reads.converter import Converter
 from flyq.broker.services.reads.list_offsets import check_epoch
 from flyq.broker.services.reads.visible_reads import check_not_truncated
 from flyq.broker.services.served_partitions import ServedPartition
+from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog, FlyqError, UnknownIndex
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields, parse_index_field
-from flyq.model.limits import KIB, MAX_LOOKUP_SCAN_BYTES
+from flyq.model.limits import KIB, MAX_LOOKUP_BYTES, MAX_LOOKUP_SCAN_BYTES
 from flyq.model.messages.lookup import LookupPartition, LookupRequest, LookupResponse, LookupResult
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.secondary.search import Query, SearchResult
@@ -20,29 +25,91 @@ _EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
 """The broker lowers the size limit of responses as unsent ones use up memory. At or below this, lookups are refused."""
 
 
+class _Search(NamedTuple):
+    """The query for the partition at `position` in a request, and that partition's state before the search."""
+
+    position: int
+    partition: ServedPartition
+    query: Query
+    leader_epoch: int
+    had_transactions: bool
+
+
 async def lookup(
     context: LogContext, converter: Converter, request: ServiceRequest[LookupRequest]
 ) -> Reply[LookupResponse]:
-    """Search the request's only partition. Errors are returned in that partition's result."""
-    message = request.message
-    lookup_partition = message.partitions[0]
+    """Search the partitions in turn, and defer those after a limit. An error affects only its own partition."""
+    message, refs = request.message, request.message.partitions
+    results = [LookupResult(topic_id=ref.topic_id, partition=ref.partition, deferred=True) for ref in refs]
+    searches: list[_Search] = []
+    for position, ref in enumerate(refs):
+        try:
+            searches.append(_prepare(context, message, position))
+        except FlyqError as error:
+            results[position] = _failure(context, ref, error)
+    bytes_left = min(context.response_size_limit(), MAX_LOOKUP_BYTES)
+    outcomes = await _run(context, searches, bytes_left, request.peer) if searches else []
+    payload: list[Buffer] = []
+    for search, outcome in zip(searches, outcomes, strict=False):
+        if bytes_left <= 0:  # conversion has enlarged the batches
+            break
+        ref, query = refs[search.position], search.query
+        try:
+            if isinstance(outcome, FlyqError):
+                raise outcome
+            if search.had_transactions or search.partition.has_transactions:  # the log may have been replaced
+                check_not_truncated(search.partition, search.leader_epoch)
+            if query.max_bytes > bytes_left:
+                query = replace(query, max_bytes=bytes_left)
+            matches = await converter.lookup(search.partition.id, outcome, query, message.formats, request.peer)
+        except FlyqError as error:
+            results[search.position] = _failure(context, ref, error)
+            continue
+        result = results[search.position] = _success(ref, matches)
+        context.metrics.topic(search.partition.topic).sent_bytes.value += result.size
+        payload += matches.batches
+        bytes_left -= result.size
+    return Reply(LookupResponse(results), payload)
+
+
+def _prepare(context: LogContext, message: LookupRequest, position: int) -> _Search:
+    ref = message.partitions[position]
+    partition: ServedPartition = context.partitions.get(PartitionId(ref.topic_id, ref.partition))
+    check_epoch(partition, ref.leader_epoch)
+    field = indexed_field(partition, message.field)
+    # This raises if this leader's high watermark may be stale (C2, L9).
+    end = partition.latest_offset(not message.read_uncommitted)
+    query = Query(
+        field,
+        message.value,
+        message.prefix,
+        message.newest_first,
+        ref.start,
+        message.limit,
+        message.max_bytes,
+        MAX_LOOKUP_SCAN_BYTES,
+        end,
+        message.read_uncommitted,
+    )
+    return _Search(position, partition, query, partition.leader_epoch, partition.has_transactions)
+
+
+async def _run(
+    context: LogContext, searches: list[_Search], max_bytes: int, peer: Peer
+) -> list[SearchResult | FlyqError]:
+    """Return the outcomes of the first searches. If the broker refuses the work, each gets that error."""
     try:
-        matches = await _find(context, converter, message, lookup_partition, request.peer)
+        if max_bytes <= _EXHAUSTED_THRESHOLD_BYTES:
+            raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
+        return await context.secondary.look_up([(it.partition.id, it.query) for it in searches], max_bytes, peer)
     except FlyqError as error:
-        context.metrics.item_error("lookup", error.code)
-        if isinstance(error, CorruptLog | CorruptBatch):
-            context.metrics.corrupt_batches.value += 1
-        fields = partition_error_fields(
-            context, PartitionId(lookup_partition.topic_id, lookup_partition.partition), error
-        )
-        return Reply(
-            LookupResponse(
-                [LookupResult(topic_id=lookup_partition.topic_id, partition=lookup_partition.partition, **fields)]
-            )
-        )
-    result = LookupResult(
-        topic_id=lookup_partition.topic_id,
-        partition=lookup_partition.partition,
+        return [error] * len(searches)
+
+
+def _success(ref: LookupPartition, matches: SearchResult) -> LookupResult:
+    return LookupResult(
+        topic_id=ref.topic_id,
+        partition=ref.partition,
         size=sum(map(len, matches.batches)),
         offsets=matches.offsets,
         next=matches.next,
@@ -51,41 +118,14 @@ async def lookup(
         indexed_to=matches.indexed_to,
         scanned=matches.scanned,
     )
-    return Reply(LookupResponse([result]), matches.batches)
 
 
-async def _find(
-    context: LogContext, converter: Converter, message: LookupRequest, lookup_partition: LookupPartition, peer: Peer
-) -> SearchResult:
-    partition_id = PartitionId(lookup_partition.topic_id, lookup_partition.partition)
-    partition: ServedPartition = context.partitions.get(partition_id)
-    check_epoch(partition, lookup_partition.leader_epoch)
-    field = indexed_field(partition, message.field)
-    # This raises if this leader's high watermark may be stale (C2, L9).
-    end = partition.latest_offset(not message.read_uncommitted)
-    size_limit = context.response_size_limit()
-    if size_limit <= _EXHAUSTED_THRESHOLD_BYTES:
-        raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
-    secondary = context.secondary
-    query = Query(
-        field,
-        message.value,
-        message.prefix,
-        message.newest_first,
-        lookup_partition.start,
-        message.limit,
-        min(message.max_bytes, size_limit),
-        MAX_LOOKUP_SCAN_BYTES,
-        end,
-        message.read_uncommitted,
-    )
-    epoch, had_transactions = partition.leader_epoch, partition.has_transactions
-    matches = await secondary.look_up(partition_id, query, peer)
-    if had_transactions or partition.has_transactions:  # the log may have been replaced
-        check_not_truncated(partition, epoch)
-    matches = await converter.lookup(partition_id, matches, query, message.formats, peer)
-    context.metrics.topic(partition.topic).sent_bytes.value += sum(map(len, matches.batches))
-    return matches
+def _failure(context: LogContext, ref: LookupPartition, error: FlyqError) -> LookupResult:
+    context.metrics.item_error("lookup", error.code)
+    if isinstance(error, CorruptLog | CorruptBatch):
+        context.metrics.corrupt_batches.value += 1
+    fields = partition_error_fields(context, PartitionId(ref.topic_id, ref.partition), error)
+    return LookupResult(topic_id=ref.topic_id, partition=ref.partition, **fields)
 
 
 def indexed_field(partition: ServedPartition, text: str) -> IndexField:
