@@ -6,7 +6,7 @@ import asyncio
 import os
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any
 
@@ -101,8 +101,12 @@ class CooperativeYield:
 
     async def yield_once(self) -> None:
         """Yield to the event loop once, deferring any cancellation."""
+        await self.wait(asyncio.sleep(0))
+
+    async def wait(self, pause: Awaitable[None]) -> None:
+        """Await a pause. A cancellation ends it, and is deferred."""
         try:
-            await asyncio.sleep(0)
+            await pause
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
             assert task is not None

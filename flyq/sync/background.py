@@ -22,6 +22,7 @@ from flyq.sync.child_exit import at_child_exit
 from flyq.sync.connection import Connection, failed_connections, open_connections
 from flyq.sync.deadline import Waiter, limit_each_wait
 from flyq.sync.exit_status import fail_at_exit
+from flyq.sync.flush_watch import FlushWatch
 from flyq.sync.log_locks import prepare_to_wait
 
 _DEFAULT_CLOSE_SECONDS = 5.0
@@ -147,7 +148,7 @@ def _for_all_clients(method: Callable[[Connection], Awaitable[None]]) -> float:
         try:
             Call(background, call, "exit").run(
                 max((each.close_seconds for each in clients), default=0) + STOP_SECONDS,
-                since=lambda: max((each.flushing_at() for each in clients), default=-math.inf),
+                since=FlushWatch([inbox for each in clients for inbox in each.inboxes]).active_at,
             )
         except BaseException:
             interrupt()

@@ -128,7 +128,7 @@ class Client:
         self._closed = True
         if (connection := self._connections.get(running())) is not None:
             with failing_exit_if_uncaught(), closing_producers(connection.final_flushes):
-                connection.close_part(connection.finish)
+                connection.close_part(connection.finish, inboxes=connection.inboxes)
             connection.inner._raise_unseen_errors()
 
     @property

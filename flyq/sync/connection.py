@@ -6,7 +6,7 @@ import asyncio
 import copy
 import warnings
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
@@ -21,6 +21,7 @@ from flyq.model.errors import ClientClosed
 from flyq.sync.boundary import Background, Call
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Inbox
+from flyq.sync.flush_watch import FlushWatch
 
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, None]]
@@ -98,8 +99,11 @@ class Connection:
     def _close_later(self, close: Work) -> None:
         self.background.call_soon(lambda: self.background.spawn(close()))
 
-    def close_part(self, close: Work, seconds: float | None = None) -> None:
-        """Close the client or one of its objects, and wait for the last callbacks. A loop thread only starts that."""
+    def close_part(self, close: Work, seconds: float | None = None, inboxes: Sequence[Inbox] = ()) -> None:
+        """Close the client or one of its objects, and wait for the last callbacks. A loop thread only starts that.
+
+        `seconds` guards against a blocked loop. It does not count while the closing `inboxes` deliver.
+        """
 
         async def shielded() -> None:
             await asyncio.shield(background.spawn(close()))  # Ctrl-C or a timeout must not skip a flush
@@ -109,7 +113,7 @@ class Connection:
             return
         if threads.in_loop_thread():
             self._close_later(close)
-        elif self.call("close()", shielded).run(seconds, since=self.flushing_at):
+        elif self.call("close()", shielded).run(seconds, since=FlushWatch(inboxes).active_at):
             background.callbacks.wait(seconds_left(), patience=self.close_timeout)
         else:
             raise TimeoutError("close() continues in FlyQ's background thread, which is blocked or overloaded")
@@ -126,10 +130,6 @@ class Connection:
     @property
     def has_failures_to_raise(self) -> bool:
         return any(flush.has_failures_to_raise for flush in self.final_flushes)
-
-    def flushing_at(self) -> float:
-        """Return when a final flush was last active. The limits that guard against a blocked loop count from then."""
-        return max((flush.active_at for flush in self.final_flushes), default=float("-inf"))
 
     def close_when_dropped(self, owner: object, is_open: Callable[[], bool], close: Work) -> None:
         """Close with a warning if `owner` is garbage collected. The two functions must not refer to it."""

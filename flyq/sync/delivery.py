@@ -1,7 +1,7 @@
 """Passes records from application threads to the asyncio producer, and their results back; see `boundary.py`.
 
 Threads append a `Delivery` to the `Inbox`, which keeps call order and wakes the loop once for all queued records.
-Records wait in the inbox while the producer's buffer is full.
+Records wait in the inbox while the producer's buffer is full, and briefly for a topic's metadata.
 """
 
 from __future__ import annotations
@@ -363,10 +363,9 @@ class Inbox:
         await self.drain()
         await self.writer.flush()
 
-    async def finish(self, timeout_ms: float | None = None) -> None:
+    async def finish(self) -> None:
         """Flush and close, like `Producer.close`. Repeated calls wait for the first."""
         self.closed = True
-        self.writer.final_flush.limit(timeout_ms)
         if self._close_task is None:
             self._close_task = self.background.spawn(self._flush_and_close())
         await asyncio.wait([self._close_task])
@@ -386,8 +385,9 @@ class Inbox:
             await self.writer.aclose(max(0, round((deadline - loop.time()) * 1000)))
 
     def _fail_remaining(self) -> None:
+        closed = ClientClosed("the producer closed while the record waited for buffer space or its topic's metadata")
         try:
-            self._transfer(sys.maxsize, ClientClosed("the producer closed while the record waited for buffer space"))
+            self._transfer(sys.maxsize, closed)
             self.process()  # without the GIL, a thread may append one more record, which must fail too
         except Exception as error:  # even after a defect, closing must not report success
             count = sum(isinstance(entry, Delivery) for entry in self._entries.copy())
@@ -409,10 +409,10 @@ class Inbox:
         if (blocked := self._transfer(min(queued, _MAX_RECORDS_PER_ITERATION))) is None:
             self._next_step = self.background.loop.call_soon(self.process)
         else:
-            self._space_waiter = self.background.spawn(self._wait_for_room(blocked._size))
+            self._space_waiter = self.background.spawn(self._wait_to_take(blocked._topic, blocked._size))
 
     def _transfer(self, count: int, error: FlyqError | None = None) -> Delivery | None:
-        """Give up to `count` records to the producer, or fail them. Stops at one that does not fit, and returns it."""
+        """Give up to `count` records to the producer, or fail them. Stops at one that must wait, and returns it."""
         while count and self._entries:
             if self.handoff is not None and error is None and self._prepare_append(self.handoff):
                 count -= self.handoff.take(count)
@@ -441,7 +441,9 @@ class Inbox:
         return writer.accepts_sends()
 
     def _take(self, entry: Delivery, error: FlyqError | None) -> bool:
-        """Pass on or fail one record, unless its sender has withdrawn it. Return False if it must wait for space."""
+        """Pass on or fail one record, unless its sender has withdrawn it. Return False if it must wait."""
+        if error is None and self.writer.unrouted.should_pause(entry._topic):
+            return False
         waiter, for_result = None, False
         if entry._claim is not None:
             size = min(entry._size, self.writer.settings.buffer_memory)
@@ -467,7 +469,8 @@ class Inbox:
         self._taken_bytes += entry._size
         return True
 
-    async def _wait_for_room(self, size: int) -> None:
+    async def _wait_to_take(self, topic: str, size: int) -> None:
+        await self.writer.unrouted.pause(topic)
         with suppress(ClientClosed):  # `_transfer` will fail the record with the same error
             await self.writer.room(size)
         self._space_waiter = None

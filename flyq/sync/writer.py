@@ -9,7 +9,6 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, TypeAlias
 
 from flyq.client.producer.batch import EMPTY_SIZE
@@ -171,7 +170,8 @@ class BlockingWriter:
             if not self._inbox.has_ended:
                 # An earlier call may have a longer timeout.
                 limit = None if self._inbox.closed else seconds + _CLOSE_GRACE_SECONDS
-                self._connection.close_part(partial(self._inbox.finish, timeout_ms), limit)
+                self.final_flush.limit(timeout_ms)  # at once, because a blocked loop would not apply it
+                self._connection.close_part(self._inbox.finish, limit, [self._inbox])
 
     async def close_dropped(self) -> None:
         """Close after garbage collection. The application set no time limit, so the records keep theirs."""

@@ -53,6 +53,11 @@ class FinalFlush:
     def has_failures_to_raise(self) -> bool:
         return not self.is_interrupted and bool(self.failures.unraised)
 
+    @property
+    def is_limited(self) -> bool:
+        """Whether a fixed timeout applies."""
+        return bool(self.is_interrupted) or self._timeout_ms is not None
+
     def limit(self, timeout_ms: float | None) -> None:
         """Apply the timeout of a call that closes the producer, if it has one."""
         if timeout_ms is not None:
@@ -65,10 +70,10 @@ class FinalFlush:
     async def run(self, flush: Callable[[], Coroutine[Any, Any, None]]) -> float:
         """Flush until a fixed timeout applies. Return the milliseconds that closing may take from then on."""
         close_timeout_ms, loop = self._cluster.settings.close_timeout_ms, asyncio.get_running_loop()
-        if not self._is_limited():
+        if not self.is_limited:
             flushing, began = self._cluster.spawn(flush(), "flyq-final-flush"), loop.time()
             try:
-                while not flushing.done() and not self._is_limited():
+                while not flushing.done() and not self.is_limited:
                     if not self._needs_every_outcome and self._is_silent(close_timeout_ms / 1000, began, loop.time()):
                         return 0
                     self._warn_if_stalled(2 * close_timeout_ms / 1000, began, loop.time())
@@ -100,9 +105,6 @@ class FinalFlush:
             self._has_warned = True
             cause = self._accumulator.explain_pending("closing is waiting for undelivered records")
             log.warning("%s; to give up on them after a fixed time, set the client's close_timeout_ms", cause)
-
-    def _is_limited(self) -> bool:
-        return bool(self.is_interrupted) or self._timeout_ms is not None
 
     def _is_silent(self, seconds: float, began: float, now: float) -> bool:
         return self._cluster.silence.exceeds(seconds, now) and now - began >= seconds

@@ -24,6 +24,7 @@ from flyq.client.producer.results import Part, SendResults
 from flyq.client.producer.sequences import Identity, TransactionSequencer
 from flyq.client.producer.transaction import OffsetSource, Transaction, enclosing_transactions
 from flyq.client.producer.transaction_driver import TransactionDriver
+from flyq.client.producer.unrouted import Unrouted
 from flyq.client.producer.writer import Writer, as_message
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, RecordSerializer
@@ -155,6 +156,10 @@ class TransactionalWriter:
     def appender(self) -> _records.Appender | None:
         """The current writer's fast path. It may be used only while `accepts_sends`, and an abort replaces it."""
         return self._writer.appender
+
+    @property
+    def unrouted(self) -> Unrouted:
+        return self._writer.unrouted
 
     def accepts_sends(self) -> bool:
         """True only if `_open_transaction` would raise nothing, so that a fast path may skip it."""

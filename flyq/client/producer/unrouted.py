@@ -22,6 +22,11 @@ from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarg
 from flyq.records.builder import check_timestamp
 from flyq.records.message import Message, copy_headers
 
+_MANY_RECORDS = 128
+_PAUSE_SECONDS, _PAUSE_PERIOD_SECONDS = 0.25, 5.0
+"""Buffering a record here costs several times as much as appending it, so a sender of many records pauses for the
+lookup. All pauses of a period end together, so that slow or failing lookups take a small share of a sender's time."""
+
 
 class _Records:
     """Consecutive records of one topic. Their deliveries refer to a placeholder batch until the metadata arrives."""
@@ -60,6 +65,8 @@ class Unrouted:
         self._pending: dict[str, list[_Entry]] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._stopped: FlyqError | None = None
+        self._count = 0  # of the waiting records
+        self._period_began_at = float("-inf")
 
     def add(self, topic: str, message: Message, partition: int | None) -> Delivery:
         """Buffer a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull` or `ClientClosed`."""
@@ -85,7 +92,23 @@ class Unrouted:
         delivery = Delivery(last.placeholder, len(last.records))
         last.records.append((delivery, message, partition, size))
         self._accumulator.buffered += size
+        self._count += 1
         return delivery
+
+    def should_pause(self, topic: object) -> bool:
+        """Return whether a sender should await `pause` before its next record for this topic."""
+        if self._count < _MANY_RECORDS or type(topic) is not str or topic not in self._tasks:
+            return False
+        now = self._loop.time()
+        if now - self._period_began_at >= _PAUSE_PERIOD_SECONDS:
+            self._period_began_at = now
+        return now - self._period_began_at < _PAUSE_SECONDS
+
+    async def pause(self, topic: str) -> None:
+        """Wait briefly for the topic's lookup, if `should_pause`."""
+        if self.should_pause(topic):
+            seconds = self._period_began_at + _PAUSE_SECONDS - self._loop.time()
+            await asyncio.wait([self._tasks[topic]], timeout=seconds)
 
     def queues(self, topic: str) -> asyncio.Future[TopicQueues | FlyqError]:
         """Look up a topic, and return a future for its queues or for the lookup's error.
@@ -158,6 +181,7 @@ class Unrouted:
             if not entry.done():
                 entry.set_result(outcome)
             return
+        self._count -= len(entry.records)
         if isinstance(outcome, FlyqError):
             for *_, reserved in entry.records:
                 self._accumulator.buffered -= reserved

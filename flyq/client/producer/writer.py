@@ -93,7 +93,7 @@ class Writer:
         self.owner = LoopOwner()
         self._time = self._loop.time
         self._topics = self.sender.topics.open
-        self._unrouted = Unrouted(
+        self.unrouted = Unrouted(
             cluster, self.accumulator, self.sender, settings.delivery_timeout_ms / 1000, self._grant_buffer_space
         )
         self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
@@ -171,7 +171,7 @@ class Writer:
         if self._closing:
             raise ClientClosed("the producer is closed")
         self.check((topic, message.value, message.key, message.headers, partition, None))  # as for an open topic
-        return self._unrouted.add(topic, message, partition)
+        return self.unrouted.add(topic, message, partition)
 
     def check(self, record: Record) -> None:
         """Validate a record against its topic's cached metadata, if there is any."""
@@ -223,7 +223,7 @@ class Writer:
         try:
             return self._buffer_unrouted(topic, message, partition)
         except _STALE_METADATA_ERRORS:
-            return self._unrouted.add(topic, message, partition)
+            return self.unrouted.add(topic, message, partition)
 
     async def _refresh_metadata(self, topic: str) -> None:
         """Wait for a refresh of the topic's metadata, so that a record is not rejected because of stale metadata."""
@@ -238,7 +238,9 @@ class Writer:
         if self._yield.deferred:
             await self._yield.deliver_cancellation()
         delivery = await self._enqueue(record)
-        if self._yield_at <= self._time():
+        if self.unrouted.should_pause(record[0]):  # only now, so that no later call can overtake this one
+            await self._yield.wait(self.unrouted.pause(record[0]))
+        elif self._yield_at <= self._time():
             await self._yield_to_loop()
         if self.send_appender is not None:
             self.send_appender.now_ms = self._wall_ms() if self._can_append_directly() else None
@@ -565,7 +567,7 @@ class Writer:
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 running_sends = list(self._running_sends)
-                lookups = self._unrouted.lookups()
+                lookups = self.unrouted.lookups()
                 while lookups:  # a slow lookup must not delay the records of other topics
                     self._send_now()
                     _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)
@@ -621,7 +623,7 @@ class Writer:
     def discard(self, error: FlyqError) -> None:
         """Close at once, and fail the undelivered records with `error`."""
         self._refuse_sends()
-        self._unrouted.stop(error)
+        self.unrouted.stop(error)
         self.sender.stop(error)
 
     async def _close(self) -> None:
@@ -633,7 +635,7 @@ class Writer:
             self._stop()
 
     def _stop(self) -> None:
-        self._unrouted.stop()
+        self.unrouted.stop()
         self.sender.stop()
         self._cluster.producers.flushes.pop(self, None)
         self.failures.log_unraised()
@@ -658,7 +660,7 @@ class Writer:
     async def _queues(self, topic: str) -> TopicQueues:
         """Look up a topic. The caller resumes in call order relative to other sends to that topic."""
         self._cluster.check_open()
-        found = await self._unrouted.queues(topic)
+        found = await self.unrouted.queues(topic)
         if isinstance(found, FlyqError):
             raise found
         if self._closing:
