@@ -26,7 +26,7 @@ from flyq.client.cluster.leaders import list_offsets, raise_first_error
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.consumer.backwards import read_backwards
 from flyq.client.consumer.cursor import Cursor, with_shortcut
-from flyq.client.consumer.decode import needs_thread, read_run, skip_empty, skip_older
+from flyq.client.consumer.decode import read_inline, read_run, skip_empty, skip_older
 from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.fetch_state import RESET_POLICIES, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
@@ -925,12 +925,12 @@ class Consumer(Generic[K, V]):
         try:
             if self._min_timestamp is not None and (skipped := skip_older(data, self._min_timestamp)):
                 records, size, next_offset = skipped
-            elif needs_thread(data, header):
-                records, size, next_offset = await asyncio.to_thread(read_run, *arguments)
             else:
-                records, size, next_offset = read_run(*arguments)
+                records, size, next_offset = read_inline(*arguments) or await asyncio.to_thread(read_run, *arguments)
         except (CorruptBatch, UnsupportedCodec) as error:
-            if state.generation == generation:
+            if state.generation != generation:
+                return None
+            if not fetcher.state.refetch_converted(state, header):
                 error_with_partition = type(error)(
                     f"{state.tp}: {error.message}; call skip_corrupt() to skip the batch", error.details
                 )
@@ -938,7 +938,7 @@ class Consumer(Generic[K, V]):
                 self._cluster.events.emit(
                     "corrupt_batch", error_with_partition.message, topic=state.tp.topic, partition=state.tp.partition
                 )
-                fetcher.send_fetches()
+            fetcher.send_fetches()
             return None
         if state.generation != generation or state.paused:
             return None

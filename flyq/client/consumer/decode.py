@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import repeat
 
+from msgspec.structs import replace
+
+from flyq.client.consumer.kafka_runs import is_probably_larger, transcode_run
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.ids import TopicPartition
+from flyq.records.batch_scan import scan_run
 from flyq.records.formats.compression import NONE, plain_size
 from flyq.records.formats.kafka_compression import decompress_up_to
 from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, check_batch, computed_crc, parse_header
@@ -110,13 +114,48 @@ def compiled_read_run(
     tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
 ) -> Decoded:
     """Decode like `python_read_run`, using the accelerator. Fall back to Python if it rejects the first batch."""
+    if parse_header(data).magic != MAGIC:
+        decoded = _read_kafka_run(tp, data, from_offset, max_records, settings)
+        return decoded or python_read_run(tp, data, from_offset, max_records, settings)
     records = _decode.RecordSequence(ConsumerRecord, tp.topic, tp.partition)
     budget = _decompression_budget(data, settings)
     size, next_offset = records.load(data, from_offset, max_records, budget, settings.check_crcs)
     return (records, size, next_offset) if size else python_read_run(tp, data, from_offset, max_records, settings)
 
 
+def _read_kafka_run(
+    tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
+) -> Decoded | None:
+    """Return None if the first batch is invalid, or may be too large."""
+    limit = settings.max_decompressed_bytes
+    converted = transcode_run(data, max_records, _inline_bytes(settings), limit, settings.check_crcs)
+    records = _decode.RecordSequence(ConsumerRecord, tp.topic, tp.partition)
+    size, next_offset = records.load(memoryview(converted), from_offset, max_records, 0, False)
+    if not size:
+        return None
+    return records, scan_run(data, max_batches=scan_run(memoryview(converted)[:size]).batches).size, next_offset
+
+
+def _inline_bytes(settings: ConsumerSettings) -> int:
+    return min(_MAX_INLINE_BYTES, settings.max_decompressed_bytes)
+
+
 read_run = compiled_read_run if accelerator.ENABLED else python_read_run
+
+
+def read_inline(
+    tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
+) -> Decoded | None:
+    """Like `read_run`, for the event loop. Return None if a thread must call `read_run` instead."""
+    header = parse_header(data)
+    if not needs_thread(data, header):
+        return read_run(tp, data, from_offset, max_records, settings)
+    if header.magic == MAGIC or is_probably_larger(header, limit := _inline_bytes(settings)):
+        return None
+    try:  # only decompressing a Kafka batch shows its size
+        return read_run(tp, data, from_offset, max_records, replace(settings, max_decompressed_bytes=limit))
+    except CorruptBatch:
+        return None
 
 
 def skip_empty(data: memoryview, position: int, next_offset: int) -> tuple[int, int]:

@@ -10,6 +10,9 @@ Fetching stops at or near `prefetch_bytes` of data. Requests in flight can add u
 broker, and a single batch may exceed any limit. Data of paused partitions counts too, but when other partitions need
 the space, that data is discarded, to be refetched later.
 
+The broker converts batches from Kafka's format. Compressing them again would take most of its time, so a consumer asks
+for the stored format once it has received a compressed batch.
+
 Batches cover the log contiguously, so a gap between them is reported as corruption.
 """
 
@@ -28,7 +31,7 @@ from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB, UNSENT_BYTE_BUDGET
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, NEW_SESSION, FetchPartition, FetchRequest, FetchResult
 from flyq.records.batch_scan import MAX_OFFSET, scan_run
-from flyq.records.header import ALL_FORMATS, HEADER_SIZE, BatchHeader, check_bounds, parse_header
+from flyq.records.header import ALL_FORMATS, CODEC_MASK, HEADER_SIZE, MAGIC, BatchHeader, check_bounds, parse_header
 
 FETCHES_PER_BROKER = 3
 """The maximum number of full fetches in flight to one broker. One normally covers all partitions; the others serve
@@ -272,6 +275,8 @@ class FetchState:
         self.read_uncommitted = settings.read_uncommitted
         self._settings = settings
         self._reads_stored_format = False
+        self._prefers_stored_format = False
+        self._refetched_converted: set[TopicPartition] = set()
         self._full_at = settings.prefetch_bytes - (3 * _RUN_BYTES if settings.prefetch_bytes >= 16 * _RUN_BYTES else 0)
         """The buffer size at which fetching stops. A large buffer waits until `_room` allows a whole run, because
         filling the rest would take many small fetches."""
@@ -456,7 +461,7 @@ class FetchState:
     def _request(self, partitions: list[FetchPartition], room: int) -> FetchRequest:
         request = FetchRequest(partitions, self._settings.fetch_max_wait_ms, self._settings.fetch_min_bytes, room)
         request.read_uncommitted = self.read_uncommitted
-        if self._reads_stored_format:
+        if self._reads_stored_format or (self._prefers_stored_format and not self._refetched_converted):
             request.formats = ALL_FORMATS
         return request
 
@@ -655,6 +660,8 @@ class FetchState:
                 f"{header.last_offset}",
                 details,
             )
+        if header.attributes & CODEC_MASK:
+            self._prefers_stored_format = True
         size, next_offset = header.size, header.next_offset
         if size < remaining and next_offset < MAX_OFFSET:
             rest = data[start + size : start + _RUN_BYTES]
@@ -731,6 +738,17 @@ class FetchState:
             self._changed(state)
             return True
         return 0 < self._full_at - self.buffered <= freed
+
+    def refetch_converted(self, state: PartitionState, header: BatchHeader) -> bool:
+        """Return to the broker's conversion for a Kafka batch that cannot be decoded. Return False if that is no use.
+
+        The broker splits a large batch, so its parts may stay within `max_decompressed_bytes`.
+        """
+        if header.magic == MAGIC or not self._prefers_stored_format or state.tp in self._refetched_converted:
+            return False
+        self._refetched_converted.add(state.tp)
+        self.refetch(state)
+        return True
 
     def mark_corrupt(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
         """Record that a batch cannot be decoded. The error stays until a seek, a skip or `retry_corrupt`."""

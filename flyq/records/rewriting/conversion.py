@@ -135,14 +135,14 @@ def _convert_whole(batch: Buffer, header: BatchHeader, target: BatchHeader) -> P
     """
     if header.codec == NONE and header.size <= SMALL_BODY_BYTES and header.record_count <= SLICE_RECORDS:
         # This needs no memory budget, and the contexts below would double the cost of a small batch.
-        return _transcode_part(memoryview(batch)[HEADER_SIZE : header.size], target, NONE)
+        return transcode_part(memoryview(batch)[HEADER_SIZE : header.size], target, NONE)
     with ExitStack() as stack:
         body = stack.enter_context(open_body(batch, header))
         if header.codec != NONE and len(body) > MEDIUM_BODY_BYTES:
             return None
         if len(body) > SMALL_BODY_BYTES or header.record_count > SLICE_RECORDS:
             stack.enter_context(budget.hold(budget.MEDIUM))
-        return _transcode_part(body, target, header.codec)
+        return transcode_part(body, target, header.codec)
 
 
 def _convert_slices(
@@ -184,7 +184,8 @@ def _encode_large_record(target: BatchHeader, record: RawRecord, codec: int, lim
     return Part(*span, b"", f"a record of {size} bytes does not fit into a batch of {limit} bytes", exceeds_format=True)
 
 
-def _transcode_part(body: Buffer, target: BatchHeader, codec: int) -> Part | None:
+def transcode_part(body: Buffer, target: BatchHeader, codec: int) -> Part | None:
+    """Convert an uncompressed body to the format of `target`. Return None if it is malformed or too large."""
     transcode = _transcode.to_native if target.magic == MAGIC else _transcode.to_kafka
     batch = transcode(body, target.record_count, target.last_offset_delta, HEADER_SIZE)
     if batch is None or len(batch) > MAX_DECOMPRESSED_BYTES:

@@ -6,6 +6,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 import flyq
 from flyq.app.broker import Broker
+from flyq.broker.services.reads import converter
 from flyq.client.api import Client
 from flyq.client.cluster.bootstrap import Address
 from flyq.client.cluster.login import Login, open_connection
@@ -133,6 +135,43 @@ async def test_a_malformed_batch_is_an_error_that_survives_compaction(rig: Rig) 
         consumer.skip_corrupt()
         assert (await consumer.getone()).offset == 94
     assert not any((await rig.client.admin.describe_health()).values())
+
+
+@pytest.mark.parametrize(("codec", "converted"), [("zstd", 1), ("none", 5)])
+async def test_a_consumer_spares_the_broker_from_compressing_again(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, codec: str, converted: int
+) -> None:
+    await rig.create({})
+    monkeypatch.setattr(converter, "convert", spy := Mock(wraps=converter.convert))
+    async with rig.client.consumer("t", auto_offset_reset="earliest") as consumer:
+        for number in range(5):
+            await rig.produce(kafka_batch(sample(100), codec))
+            found = stored([await consumer.getone() for _ in range(100)])
+            assert found == [replace(record, offset=100 * number + record.offset) for record in sample(100)]
+    assert spy.call_count == converted
+
+
+@pytest.mark.slow
+async def test_the_broker_still_splits_a_batch_that_is_too_large_for_the_consumer(rig: Rig) -> None:
+    await rig.create({})
+    await rig.produce(kafka_batch(sample(1), "zstd"))
+    async with rig.client.consumer("t", auto_offset_reset="earliest", max_decompressed_bytes=4 << 20) as consumer:
+        assert (await consumer.getone()).offset == 0
+        await rig.produce(kafka_batch([StoredRecord(n, 1, None, bytes(100_000)) for n in range(100)], "zstd"))
+        assert [(await consumer.getone()).offset for _ in range(100)] == list(range(1, 101))
+
+
+async def test_a_malformed_batch_after_a_compressed_one_is_the_same_error(rig: Rig) -> None:
+    await rig.create({"validate.records": "header"})
+    await rig.produce(kafka_batch(sample(1), "zstd"))
+    async with rig.client.consumer("t", auto_offset_reset="earliest") as consumer:
+        assert (await consumer.getone()).offset == 0
+        await rig.produce(MALFORMED)
+        await rig.produce(kafka_batch(sample(1), "zstd"))
+        with pytest.raises(e.CorruptLog, match="offsets 1 to 3 cannot be converted"):
+            await consumer.getone()
+        consumer.skip_corrupt()
+        assert (await consumer.getone()).offset == 4
 
 
 async def test_validators_see_kafka_records(rig: Rig) -> None:

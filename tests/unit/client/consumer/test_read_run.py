@@ -10,27 +10,32 @@ from hypothesis import strategies as st
 
 from flyq import ConsumerRecord, TopicPartition
 from flyq.client.consumer.cursor import Cursor
-from flyq.client.consumer.decode import python_read_run, read_run
+from flyq.client.consumer.decode import python_read_run, read_inline, read_run
 from flyq.client.settings import ConsumerSettings
 from flyq.host import accelerator
 from flyq.model.cbor import encode
 from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.header import HEADER_SIZE
+from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, parse_header
+from flyq.records.rewriting.conversion import convert
 from tests.fuzz.targets.compiled import compare_decoders, compare_scans, consume
 from tests.fuzz.targets.records import seal_batches
-from tests.support.kafka.batches import kafka_batch, sample
+from tests.support.kafka.batches import CODECS, changed, kafka_batch, sample
 
 TP = TopicPartition("t", 1)
 BYTES = st.none() | st.binary(max_size=30) | st.sampled_from([bytes(255), bytes(256)])
 HEADERS = st.lists(st.tuples(st.text("aé", max_size=2), BYTES), max_size=3).map(tuple)
 ROWS = st.lists(st.tuples(st.integers(0, 2**50), BYTES, BYTES, HEADERS), max_size=4)
+needs_accelerator = pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
 both = pytest.mark.parametrize("read", dict.fromkeys([python_read_run, read_run]))
 
 
 @st.composite
-def logs(draw):
-    """Consecutive batches, including holes and compacted ones, with their records and end offset."""
+def logs(draw, mixed=False):
+    """Consecutive batches, including holes and compacted ones, with their records and end offset.
+
+    With `mixed`, most have Kafka's format.
+    """
     batches, records, base = [], [], 0
     for number, rows in enumerate(draw(st.lists(ROWS, min_size=1, max_size=4))):
         step, epoch = draw(st.integers(1, 2)), number // 3
@@ -43,6 +48,8 @@ def logs(draw):
             batches.append(encode_batch(*columns, base_offset=base, leader_epoch=epoch, codec=codec, **sparse))
         else:
             batches.append(hole_batch(base, end - 1, epoch))
+        if mixed and draw(st.integers(0, 3)) < 3:
+            batches[-1] = convert(batches[-1], parse_header(batches[-1]), MAGIC_KAFKA)[0].data
         records += [ConsumerRecord(*TP, base + step * n, *row, epoch) for n, row in enumerate(rows)]
         base = end
     return batches, records, base
@@ -63,9 +70,19 @@ def test_valid_batches(log, offset, limit):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
 @settings(deadline=None)
-@given(logs(), st.randoms(use_true_random=True))
+@given(logs(mixed=True), st.integers(0, 5), st.integers(1, 9))
+def test_valid_batches_of_both_formats(log, offset, limit):
+    batches, records, end = log
+    expected = [*(r for r in records if r.offset >= offset), end]
+    for read in (python_read_run, read_run):
+        assert consume(read, memoryview(b"".join(batches)), offset, limit, True) == expected
+
+
+@pytest.mark.slow
+@needs_accelerator
+@settings(deadline=None)
+@given(logs() | logs(mixed=True), st.randoms(use_true_random=True))
 def test_damaged_batches(log, random):
     for _ in range(20):
         batches = [bytearray(batch) for batch in log[0]]
@@ -106,3 +123,33 @@ def test_compressed_kafka_batches_as_a_released_broker_sends_them_to_workers(rea
     assert [r.value for r in read(TP, data, 0, 100, ConsumerSettings())[0]] == [r.value for r in sample(50)]
     with pytest.raises(CorruptBatch, match="to more than max_decompressed_bytes=2000"):
         read(TP, data, 0, 100, ConsumerSettings(max_decompressed_bytes=2000))
+
+
+@needs_accelerator
+def test_small_kafka_batches_of_every_codec_are_decoded_together_without_a_thread():
+    batches = [kafka_batch(sample(5), codec, base_offset=5 * n) for n, codec in enumerate(CODECS[::-1] * 2)]
+    data = memoryview(b"".join(batches))
+    found, size, next_offset = read_inline(TP, data, 2, 1000, ConsumerSettings())
+    assert not isinstance(found, list), "valid input needs no fallback"
+    assert ([r.offset for r in found], size, next_offset) == (list(range(2, 50)), len(data), 50)
+    assert read_inline(TP, data, 0, 6, ConsumerSettings())[1:] == (len(batches[0] + batches[1]), 10)
+
+
+@needs_accelerator
+def test_the_event_loop_decompresses_a_bounded_amount_of_kafka_batches():
+    small, large = (kafka_batch(sample(count), "zstd") for count in (800, 3000))
+    assert len(read_inline(TP, memoryview(small * 9), 0, 10_000, ConsumerSettings())[0]) == 1600
+    assert len(read_inline(TP, memoryview(small + large), 0, 10_000, ConsumerSettings())[0]) == 800
+    assert read_inline(TP, memoryview(large), 0, 10_000, ConsumerSettings()) is None
+    found = read_run(TP, memoryview(large * 2), 0, 10_000, ConsumerSettings())[0]
+    assert len(found) == 3000 and not isinstance(found, list)
+
+
+@both
+@pytest.mark.parametrize("codec", ["none", "zstd"])
+def test_a_kafka_batch_with_a_wrong_checksum_ends_the_run(read, codec):
+    good = kafka_batch(sample(2), codec)
+    bad = bytearray(changed(good, base_offset=2))
+    bad[30] ^= 1  # a timestamp, so that only the checksum shows it
+    *records, offset, (kind, message, _) = consume(read, memoryview(good + bad), 0, 9, True)
+    assert (len(records), offset, kind) == (2, 2, CorruptBatch) and "checksum mismatch" in message
