@@ -93,11 +93,12 @@ def watch(session: Session) -> None:
 
 
 def listen(session: Session, event: str, listener: Callable[..., None]) -> None:
-    """Add a listener to one session, even from a hook of that event, while SQLAlchemy iterates over its listeners."""
-    collection = getattr(session.dispatch, event)
-    if collection.listeners:
-        collection.listeners = deque(collection.listeners)
-    sa.event.listen(session, event, listener)
+    """Add a listener to one session, even from a hook of that event, while SQLAlchemy iterates over its listeners.
+
+    `sa.event.listen` also registers the listener for removal, which would cost each session as much as its row.
+    """
+    collection = getattr(session.dispatch, event).for_modify(session.dispatch)
+    collection.listeners = deque([*collection.listeners, listener])
 
 
 def _note_flushed_objects(session: Session) -> None:

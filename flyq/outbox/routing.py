@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 from collections.abc import Callable, Iterable, Set
 from typing import Any
@@ -14,6 +15,12 @@ from flyq.model.errors import UsageError
 
 _log = logging.getLogger("flyq.outbox")
 CHOOSE = "pass the connection that saves the data, as in session.connection(bind_arguments={'bind': engine})"
+
+
+@functools.lru_cache(maxsize=16)
+def insert_into(table: sa.Table) -> sa.Insert:
+    """Reuse the statement, because SQLAlchemy must analyze each new one to find its compiled form."""
+    return table.insert()
 
 
 def bind_for(
@@ -29,7 +36,7 @@ def bind_for(
     # In order of preference. Every route is a set of engines or connections.
     routes = [
         {bind for key, bind in binds.items() if not bound and _is_base_with(key, table.name)},
-        {bind for each in bound or [table] for bind in _write_bind(session, clause=each.insert())},
+        {bind for each in bound or [table] for bind in _write_bind(session, clause=insert_into(each))},
     ]
     if not any(routes):  # as in a sharded session, which routes only mapped objects
         routes = [set(binds.values()) or _bind(session) or used]

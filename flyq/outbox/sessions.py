@@ -75,7 +75,7 @@ def _write(session: Session, table: sa.Table, columns: dict[str, Any]) -> None:
     bind = _bind(session, table)
     connection = _connection(session, bind)
     require_transaction(connection)
-    connection.execute(table.insert(), columns)
+    connection.execute(routing.insert_into(table), columns)
     commits.note_row(session, connection, columns["topic"], is_shared=isinstance(bind, sa.Connection))
 
 
@@ -83,7 +83,7 @@ def _write_provisionally(session: Session, table: sa.Table, columns: dict[str, A
     """The commit does not check this row, because the flush can still move it to the connection of the data."""
     connection = _connection(session, _bind(session, table))
     require_transaction(connection)
-    primary_key: Any = connection.execute(table.insert(), columns).inserted_primary_key
+    primary_key: Any = connection.execute(routing.insert_into(table), columns).inserted_primary_key
     return connection, primary_key[0]
 
 

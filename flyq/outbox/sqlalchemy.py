@@ -16,7 +16,7 @@ from sqlalchemy.util import greenlet_spawn
 from flyq.client.serialization import RecordSerializer, Serializer
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_BATCH_BYTES
-from flyq.outbox import mysql, sessions
+from flyq.outbox import mysql, routing, sessions
 from flyq.outbox.rows import MAX_LISTED_KEY_BYTES, Data, Headers, Row, RowInfo, new_columns
 from flyq.outbox.store import MAX_COUNTED_ROWS, Backlog, Scan, Store, describe_location
 from flyq.records.type_variables import K, V
@@ -138,7 +138,7 @@ def _insert(session: object, columns: dict[str, Any]) -> None:
         sessions.insert(getattr(session.get_transaction, "__self__", session), _ROWS, columns)
     elif isinstance(session, sa.Connection):
         sessions.require_transaction(session)
-        session.execute(_ROWS.insert(), columns)
+        session.execute(routing.insert_into(_ROWS), columns)
     else:
         raise UsageError(
             f"publish() needs a Session or Connection, not {type(session).__name__}; with asyncio, await apublish()"

@@ -17,7 +17,7 @@ from django.utils import timezone
 from flyq.client.serialization import RecordSerializer, Serializer
 from flyq.model.errors import UsageError
 from flyq.outbox import mysql
-from flyq.outbox.django.writing import in_transaction, objects, warn_if_data_may_be_elsewhere
+from flyq.outbox.django.writing import in_transaction, insert, objects, warn_if_data_may_be_elsewhere
 from flyq.outbox.rows import MAX_LISTED_KEY_BYTES, NOT_IN_TRANSACTION, Data, Headers, Row, RowInfo, new_columns
 from flyq.outbox.store import MAX_COUNTED_ROWS, Backlog, Scan, Store, describe_location
 from flyq.records.type_variables import K, V
@@ -53,14 +53,14 @@ def publish(
         UsageError: No transaction is open.
         InvalidRecord: An argument has the wrong type, or a serializer failed.
     """
-    if not in_transaction(db.connections[using]):
+    if not in_transaction(connection := db.connections[using]):
         raise UsageError(f"{NOT_IN_TRANSACTION}; put both in `with transaction.atomic():`")
     serializer = RecordSerializer.of(key_serializer, value_serializer)
     if using == db.DEFAULT_DB_ALIAS:  # any other alias is the caller's own choice
         warn_if_data_may_be_elsewhere(
             using, "if the data is there, pass that alias as `using` to atomic() and publish()"
         )
-    objects("Record", using).create(**new_columns(topic, value, key, headers, serializer))
+    insert(connection, new_columns(topic, value, key, headers, serializer))
 
 
 class DjangoStore(Store):

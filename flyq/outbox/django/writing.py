@@ -9,8 +9,11 @@ from typing import Any
 
 from django import db
 from django.apps import apps as registry
+from django.db import transaction
+from django.utils import timezone
 
 from flyq.model.errors import UsageError
+from flyq.outbox import mysql
 
 _APP = "flyq.outbox.django"
 _log = logging.getLogger("flyq.outbox")
@@ -19,10 +22,28 @@ _warned: set[tuple[str, str]] = set()
 
 
 def objects(model: str, using: str) -> Any:
+    return _model(model).objects.using(using)
+
+
+def _model(name: str) -> Any:
     """Look a model up late, because Django imports this module before it allows models to be imported."""
-    if not registry.is_installed(_APP):
-        raise UsageError(f"add {_APP!r} to INSTALLED_APPS, and run `manage.py migrate`")
-    return registry.get_model("flyq_outbox", model).objects.using(using)
+    try:
+        return registry.get_model("flyq_outbox", name)
+    except LookupError:
+        raise UsageError(f"add {_APP!r} to INSTALLED_APPS, and run `manage.py migrate`") from None
+
+
+def insert(connection: Any, columns: dict[str, Any]) -> None:
+    """Store the result of `new_columns`. The ORM would take several times as long as the statement itself."""
+    table, quote = _model("Record")._meta, connection.ops.quote_name
+    columns = {**columns, "created_at": timezone.now()}
+    values = [table.get_field(name).get_db_prep_save(value, connection) for name, value in columns.items()]
+    binary = "_binary %s" if connection.vendor in mysql.VENDORS else "%s"  # MySQL would take the bytes for text
+    placeholders = ", ".join([binary if isinstance(value, bytes) else "%s" for value in columns.values()])
+    statement = f"INSERT INTO {quote(table.db_table)} ({', '.join(map(quote, columns))}) VALUES ({placeholders})"  # noqa: S608
+    # As after a failed `save`, the transaction must not commit, even if the application catches the error.
+    with transaction.mark_for_rollback_on_error(connection.alias), connection.cursor() as cursor:
+        cursor.execute(statement, values)
 
 
 def in_transaction(connection: Any) -> bool:
@@ -33,6 +54,8 @@ def in_transaction(connection: Any) -> bool:
 
 def warn_if_data_may_be_elsewhere(using: str, advice: str) -> None:
     """Warn once for each other database that may have the data. Django does not record where a transaction wrote."""
+    if len(db.connections.settings) == 1:
+        return
     others = {
         each.alias: "has an open transaction"
         for each in db.connections.all(initialized_only=True)

@@ -1,4 +1,4 @@
-"""Rejected rows with the Django store. Django's settings are global, so it runs in a process of its own."""
+"""Rows that Django stores and publishes. Django's settings are global, so it runs in a process of its own."""
 
 import subprocess
 import sys
@@ -9,14 +9,16 @@ from tests.support.commands import START_SECONDS, environment
 
 pytestmark = pytest.mark.slow
 
-PROGRAM = """
+SET_UP = """
 import sys, django, django.conf, django.core.management, django.db.transaction, flyq.outbox
 database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
 django.conf.settings.configure(DATABASES={"default": database}, INSTALLED_APPS=["flyq.outbox.django"])
 django.setup()
 django.core.management.call_command("migrate", verbosity=0)
 from flyq.outbox.django import DjangoStore, publish
+"""
 
+REJECTED_ROWS = """
 keys = {"text": "k", "null": None, "empty": ""}
 with django.db.transaction.atomic():
     publish("missing", "x")
@@ -34,9 +36,36 @@ with flyq.sync.connect(sys.argv[1]) as client:
         flyq.outbox.publish_pending(client, DjangoStore())
 """
 
+FAILED_INSERT = """
+from django.db import DatabaseError, connection, transaction
+from flyq.outbox.django.models import Record
+
+with connection.cursor() as cursor:
+    cursor.execute(
+        "CREATE TRIGGER refuse BEFORE INSERT ON flyq_outbox WHEN NEW.topic = 'refused' "
+        "BEGIN SELECT RAISE(ABORT, 'refused'); END"
+    )
+with transaction.atomic():
+    publish("kept", "x")
+with transaction.atomic():
+    publish("undone", "x")
+    try:
+        publish("refused", "x")
+    except DatabaseError:
+        pass
+[row] = Record.objects.all()
+print(row.topic, row.key, row.value, row.token.version, row.created_at <= django.utils.timezone.now())
+"""
+
+
+def test_a_failed_insert_undoes_its_transaction_even_if_the_error_is_caught():
+    command = [sys.executable, "-c", SET_UP + FAILED_INSERT]
+    output = subprocess.check_output(command, env=environment(), text=True, timeout=START_SECONDS)
+    assert output == "kept None b'x' 4 True\n"
+
 
 def test_a_rejected_row_stays_and_delays_only_its_key(flyq_broker):
-    command = [sys.executable, "-c", PROGRAM, flyq_broker.bootstrap_servers]
+    command = [sys.executable, "-c", SET_UP + REJECTED_ROWS, flyq_broker.bootstrap_servers]
     subprocess.run(command, env=environment(), check=True, timeout=START_SECONDS)
     for topic, expected in {
         "text": b"null empty large text",
