@@ -58,6 +58,7 @@ def task_or_placeholder(job: Job, alias: str) -> Task:
 
 
 def result_of(task: Task, job: Job, events: Sequence[Event]) -> TaskResult:
+    """The result shares the job's arguments, which must already be normalized to JSON's types."""
     events = _effective(events)
     starts = [event for event in events if event.status == "RUNNING"]
     result = TaskResult(
@@ -68,12 +69,15 @@ def result_of(task: Task, job: Job, events: Sequence[Event]) -> TaskResult:
         started_at=_datetime(starts[0].at) if starts else None,
         last_attempted_at=_datetime(starts[-1].at) if starts else None,
         finished_at=_datetime(events[-1].at) if _is_finished(events) else None,
-        args=job.args,
-        kwargs=job.kwargs,
+        args=[],
+        kwargs={},
         backend=job.backend,
         errors=[TaskError(exception_class_path=e.error[0], traceback=e.error[1]) for e in events if e.error],
         worker_ids=[event.worker for event in starts],
     )
+    # The constructor would normalize the arguments again, which takes longer than the rest of a short task.
+    object.__setattr__(result, "args", job.args)
+    object.__setattr__(result, "kwargs", job.kwargs)
     object.__setattr__(result, "_return_value", events[-1].value if events else None)  # as Django's backends do
     return result
 

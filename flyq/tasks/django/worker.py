@@ -11,6 +11,7 @@ from inspect import iscoroutinefunction
 from random import SystemRandom
 from typing import Any
 
+import msgspec
 from asgiref.sync import async_to_sync
 from django.tasks import Task, TaskContext, TaskResult, task_backends
 from django.tasks.signals import task_finished, task_started
@@ -67,6 +68,8 @@ def handle(record: ConsumerRecord) -> None:
         return result
 
     result = report("RUNNING", job=job, worker=f"{_HOST}:{os.getpid()}")
+    # The task may change the arguments of that result, so later results get a deep copy.
+    job.args, job.kwargs = msgspec.to_builtins((job.args, job.kwargs))
     task_started.send_robust(type(backend), task_result=result)
     try:
         value = _call(result)

@@ -33,7 +33,7 @@ import flyq
 from flyq.outbox import publish_pending
 from flyq.outbox.django import DjangoStore
 from flyq.sync.connection import open_connections
-from flyq.tasks.django import outbox
+from flyq.tasks.django import connection, outbox
 from flyq.tasks.messages import Event
 
 ADDRESS = settings.FLYQ_CONNECTION["BOOTSTRAP_SERVERS"]
@@ -126,6 +126,17 @@ def test_a_result():
     assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at <= timezone.now()
     assert tasks.add.get_result(result.id) == result
     assert signals(result) == ["READY", "RUNNING", "SUCCESSFUL"]
+
+
+def test_the_final_result_has_the_original_arguments_of_a_task_that_changes_them():
+    result = finished(tasks.empty.enqueue([[1]], options={"a": 2}))
+    assert signals(result)[-1] == "SUCCESSFUL"
+    assert Path(f"arguments-{result.id}").read_text() == "[[[1]]] {'options': {'a': 2}}"
+
+
+def test_a_worker_need_not_flush_the_producer_of_the_backend():
+    tasks.add.enqueue(0, 0)
+    assert not connection._current.client._inner._cluster.producers.watched_flushes()
 
 
 def test_a_queue_without_a_worker_is_created_and_waits():

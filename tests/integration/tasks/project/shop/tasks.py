@@ -35,6 +35,18 @@ def add(a, b):
 
 
 @task
+def empty(rows, *, options):
+    rows[0].clear()
+    options.clear()
+
+
+@receiver(signals.task_finished)
+def note_arguments(task_result, **_):
+    if task_result.task.func is empty.func:
+        (ROOT / f"arguments-{task_result.id}").write_text(f"{task_result.args} {task_result.kwargs}")
+
+
+@task
 async def add_later(a, b):
     return (await add.aenqueue(a, b)).id
 
