@@ -6,6 +6,7 @@ import asyncio
 import errno
 import shutil
 import sys
+import threading
 import time
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from flyq.client.backup import storage
 from flyq.client.backup.creating import partition_copy
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.manifest import encode_manifest
-from flyq.client.backup.remote import Remote
+from flyq.client.backup.remote import CONCURRENCY, Remote
 from flyq.host import private_directory
 from flyq.model.messages.backup import RestoreRecordsRequest, RestoreRecordsResponse
 from flyq.model.security import Acl, Operation, ResourceKind
@@ -91,6 +92,57 @@ async def test_round_trip(source, target, path):
     assert sorted((e.partition, e.offset, e.initial) for e in new.groups[0].offsets) == [(0, 6, False), (1, 0, True)]
     assert [record.offset async for record in target.lookup("orders", "key", b"k2")] == [4]
     assert {file.stat().st_mode & 0o077 for file in (path, *path.iterdir())} == {0}
+
+
+async def fill_partitions(client, count: int) -> None:
+    await client.admin.create_partitions("orders", count)
+    async with client.producer() as producer:
+        for partition in range(count):
+            await producer.send("orders", b"x", partition=partition)
+
+
+async def test_small_partitions_are_flushed_together(source, path, monkeypatch):
+    def finish(file, original=storage._LocalFile.finish):
+        together.wait()
+        original(file)
+        flushed.append(file)
+
+    together, flushed = threading.Barrier(3 * CONCURRENCY, timeout=30), []
+    await fill_partitions(source, together.parties)
+    monkeypatch.setattr(storage._LocalFile, "finish", finish)
+    await back_up(source, path)
+    assert len(flushed) == together.parties
+
+
+async def test_a_large_partition_keeps_its_turn_until_it_is_flushed(source, path, monkeypatch):
+    def new_file(directory, name, original=storage.LocalStorage.new_file):
+        unflushed.add(file := original(directory, name))
+        counts.append(len(unflushed))
+        return file
+
+    def finish(file, original=storage._LocalFile.finish):
+        time.sleep(0.05)
+        original(file)
+        unflushed.remove(file)
+
+    unflushed, counts = set(), []
+    await fill_partitions(source, 3 * CONCURRENCY)
+    monkeypatch.setattr(partition_copy, "SMALL_BYTES", 1)
+    monkeypatch.setattr(storage.LocalStorage, "new_file", new_file)
+    monkeypatch.setattr(storage._LocalFile, "finish", finish)
+    await back_up(source, path)
+    assert len(counts) == 3 * CONCURRENCY and max(counts) <= CONCURRENCY
+
+
+async def test_a_failed_flush_of_a_small_partition_fails_the_backup(source, path, monkeypatch):
+    def finish(file):
+        raise OSError(errno.EIO, "flush failed")
+
+    await fill_partitions(source, 3 * CONCURRENCY)
+    monkeypatch.setattr(storage._LocalFile, "finish", finish)
+    with pytest.raises((OSError, errors.StorageFailed), match="flush failed"):
+        await back_up(source, path)
+    assert not (path / "manifest").exists()
 
 
 @pytest.mark.slow

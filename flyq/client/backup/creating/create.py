@@ -24,7 +24,7 @@ from flyq.client.backup.creating.partition_copy import PartitionCopy
 from flyq.client.backup.creating.trim import trimmed
 from flyq.client.backup.directory import BackupDirectory, manifest_name
 from flyq.client.backup.manifest import KeptBackup, Manifest, PartitionBackup, StoredRetention
-from flyq.client.backup.remote import SMALL_CONCURRENCY, Remote, for_each
+from flyq.client.backup.remote import CONCURRENCY, SMALL_CONCURRENCY, Remote, for_each
 from flyq.client.backup.retention import KEEP_ALL, Retention, as_options, choose_retention
 from flyq.client.backup.standby import series_prefix
 from flyq.client.backup.takeover import is_same_or_copy, is_successor, is_unused, may_be_same_cluster
@@ -97,6 +97,7 @@ class BackupRun:
         self._created_before_listing = 0
         self._damaged: dict[_Key, PartitionBackup] = {}
         """The copies that have a damaged file, until their partitions are copied again."""
+        self._turns = asyncio.Semaphore(CONCURRENCY)
         self._cut = self._lowest_cut = 0
         self._overtaken_by = self._replaced_cluster = ""
         self._skipped: dict[str, str] = {}
@@ -353,7 +354,7 @@ class BackupRun:
             self._skipped = {t.name: "its import or restore is incomplete" for t in metadata.topics if t.incomplete}
             for topics in _compacted_and_other_topics(metadata):
                 partitions = ((topic, number) for topic in topics for number in range(topic.partitions))
-                await for_each(partitions, lambda item: self._copy(*item, workers))
+                await for_each(partitions, lambda item: self._copy_in_turn(*item, workers), small=True)
                 if self._lowest_cut > self._cut:
                     break
             else:
@@ -364,7 +365,14 @@ class BackupRun:
             "whole transactions; increase its min.compaction.lag.ms, or try again"
         )
 
-    async def _copy(self, topic: ExportedTopic, number: int, workers: Executor) -> None:
+    async def _copy_in_turn(self, topic: ExportedTopic, number: int, workers: Executor) -> None:
+        """The turns limit memory. A small file is flushed or uploaded after its turn, so that those waits overlap."""
+        await self._turns.acquire()
+        with contextlib.ExitStack() as turn:
+            turn.callback(self._turns.release)
+            await self._copy(topic, number, workers, turn.close)
+
+    async def _copy(self, topic: ExportedTopic, number: int, workers: Executor, end_turn: Callable[[], None]) -> None:
         if topic.name in self._skipped:
             return
         key = _identity(topic), number
@@ -379,7 +387,7 @@ class BackupRun:
             else:
                 interrupted = checkpoints.get(label) if checkpoints else None
                 previous = self._copied.get(key) or await self._reusable(topic, number, copy, interrupted)
-            self._copied[key] = await copy.run(previous, self._count)
+            self._copied[key] = await copy.run(previous, self._count, end_turn)
             self._extends[key] = copy.extends
         except (UnknownTopic, UnknownPartition):
             self._skipped[topic.name] = "it was deleted during the backup"

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from flyq.client.backup.creating.checkpoint import PartialCopy
 from flyq.client.backup.directory import CHUNK_BYTES, BackupDirectory, leading_batches
 from flyq.client.backup.manifest import DataFile, PartitionBackup, data_file_name
-from flyq.client.backup.remote import Remote
+from flyq.client.backup.remote import SMALL_BYTES, Remote
 from flyq.client.backup.storage import NewFile
 from flyq.model.errors import CorruptBatch, LogTruncated, NotAvailable
 from flyq.model.limits import MIB
@@ -71,10 +71,20 @@ class PartitionCopy:
         self.extends = state.extends
         return state.backup
 
-    async def run(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
-        """Extend the earlier backup `previous` if possible, and otherwise copy the whole partition."""
+    async def run(
+        self,
+        previous: PartitionBackup | None,
+        on_progress: Callable[[int], None],
+        on_small_rest: Callable[[], None] = lambda: None,
+    ) -> PartitionBackup:
+        """Extend the earlier backup `previous` if possible, and otherwise copy the whole partition.
+
+        `on_small_rest` is called if all that remains is to wait until a small file is durable.
+        """
         try:
             backup = await self._copy(previous, on_progress)
+            if backup.files and backup.files[-1].size <= SMALL_BYTES:
+                on_small_rest()
             await _wait_for(self._pending_finish)
             return backup
         finally:
