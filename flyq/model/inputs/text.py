@@ -1,20 +1,23 @@
-"""Encodings of text files that users write: UTF-8, or the Unicode encoding that a byte order mark names."""
+"""Encodings of text files that users write: UTF-8, or UTF-16 with a byte order mark."""
 
 from __future__ import annotations
 
 import codecs
 
+import webencodings
+
 from flyq.model.errors import UsageError
 
-# UTF-32 comes first because its little-endian mark starts with that of UTF-16.
-_ENCODINGS = {
-    codecs.BOM_UTF32_LE: "UTF-32LE",
-    codecs.BOM_UTF32_BE: "UTF-32BE",
-    codecs.BOM_UTF16_LE: "UTF-16LE",
-    codecs.BOM_UTF16_BE: "UTF-16BE",
-    codecs.BOM_UTF8: "UTF-8",
-}
-BYTE_ORDER_MARKS = tuple(_ENCODINGS)
+_UNMARKED = webencodings.Encoding("unmarked", codecs.lookup("latin-1"))
+"""Stands for input without a byte order mark. Latin-1 accepts and preserves all bytes."""
+
+
+def has_byte_order_mark(data: bytes | bytearray) -> bool:
+    return _encoding_of(data) is not _UNMARKED
+
+
+def _encoding_of(data: bytes | bytearray) -> webencodings.Encoding:
+    return webencodings.decode(data[:3], _UNMARKED)[1]
 
 
 class Utf8Transcoder:
@@ -22,26 +25,23 @@ class Utf8Transcoder:
 
     def __init__(self, source: str) -> None:
         self._source = source
-        self._head: bytes | None = b""
-        self._decoder: codecs.IncrementalDecoder | None = None
+        self._decoder = webencodings.IncrementalDecoder(_UNMARKED, "strict")
+        self._has_started = False
 
     def feed(self, data: bytes, *, final: bool = False) -> bytes:
         """Convert the next chunk. Raises `UsageError` if it is not in the encoding that the mark names."""
-        if self._head is not None:
-            data = self._head = self._head + data
-            if not final and any(mark.startswith(data) for mark in _ENCODINGS):
-                return b""
-            self._head = None
-            mark = next(filter(data.startswith, _ENCODINGS), b"")
-            data = data.removeprefix(mark)
-            if mark and mark != codecs.BOM_UTF8:
-                self._decoder = codecs.getincrementaldecoder(_ENCODINGS[mark])()
-        if self._decoder is None:
+        if self._decoder.encoding is _UNMARKED:
             return data
+        # The decoder would keep a first line of one character until more input arrives.
+        final |= self._decoder.encoding is None and data != b"" and data.isascii()
         try:
-            return self._decoder.decode(data, final).encode()
+            text: str = self._decoder.decode(data, final)
         except UnicodeDecodeError as error:
             raise UsageError(f"{self._source} is not valid {error.encoding.upper()}: {error.reason}") from None
+        if text and not self._has_started:
+            self._has_started = True
+            _check_start(text[0], self._source)
+        return text.encode("latin-1" if self._decoder.encoding is _UNMARKED else "utf-8")
 
 
 def decode_text(data: bytes, source: str) -> str:
@@ -57,17 +57,24 @@ def decode_text(data: bytes, source: str) -> str:
     Raises:
         UsageError: The file is in another encoding. Legacy code pages cannot be told apart, so none is guessed.
     """
-    data = Utf8Transcoder(source).feed(data, final=True)
-    if b"\0" in data[:2]:
-        raise UsageError(f"{source} is binary, or UTF-16 without a byte order mark; save it as UTF-8")
     try:
-        return data.decode()
+        text: str = webencodings.decode(data, webencodings.UTF8, "strict")[0]
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise UsageError(f"line {line} of {source} is not valid UTF-8; save it as UTF-8") from None
+        valid = error.object[: error.start].decode(error.encoding)
+        _check_start(valid[:2], source)
+        line = valid.count("\n") + 1
+        problem = f"is not valid {error.encoding.upper()}"
+        raise UsageError(f"line {line} of {source} {problem}; save it as UTF-8") from None
+    _check_start(text[:2], source)
+    return text
+
+
+def _check_start(start: str, source: str) -> None:
+    if "\0" in start:
+        raise UsageError(f"{source} is binary, UTF-32, or UTF-16 without a byte order mark; save it as UTF-8")
 
 
 def encode_like(original: bytes, text: str) -> bytes:
     """Encode a file's new `text` with the encoding and byte order mark of its `original` content."""
-    mark = next(filter(original.startswith, _ENCODINGS), b"")
-    return mark + text.encode(_ENCODINGS.get(mark, "UTF-8"))
+    encoding = _encoding_of(original)
+    return text.encode() if encoding is _UNMARKED else f"\ufeff{text}".encode(encoding.name)

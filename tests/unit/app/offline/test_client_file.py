@@ -54,7 +54,7 @@ def test_the_mode_and_a_symbolic_link_stay(tmp_path: Path) -> None:
     assert (target.read_text(), target.stat().st_mode & 0o777) == (f"[client]\n{NEW}", 0o640)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_a_byte_order_mark_and_its_encoding_stay(tmp_path: Path, encoding: str) -> None:
     start = "\ufeff# é\n[client]\n"
     (tmp_path / "client.toml").write_bytes(f"{start}bootstrap_servers = 'proxy:1'".encode(encoding))

@@ -21,7 +21,7 @@ NOON = 1_714_564_800_000  # 2024-05-01T12:00:00Z
 NOW = NOON + 5_400_000
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_a_byte_order_mark_selects_the_encoding(encoding: str) -> None:
     data = "\ufeffZürich 😀\n".encode(encoding)
     assert decode_text(data, "f") == "Zürich 😀\n"
@@ -30,11 +30,34 @@ def test_a_byte_order_mark_selects_the_encoding(encoding: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("data", "cause"), [(b"a\nZ\xfc", "line 2"), (b"a\0b\0", "UTF-16"), (b"\xff\xfea", "truncated")]
+    ("data", "cause"),
+    [
+        (b"a\nZ\xfc", "line 2 of f is not valid UTF-8"),
+        (b"\xef\xbb\xbfa\nZ\xfc", "line 2 of f is not valid UTF-8"),
+        (b"a\0b\0", "UTF-16 without"),
+        (b"Z\0\xfc\0", "UTF-16 without"),
+        (b"\xff\xfe\n\0a", "line 2 of f is not valid UTF-16"),
+    ],
 )
 def test_other_encodings_are_refused(data: bytes, cause: str) -> None:
     with pytest.raises(UsageError, match=cause):
         decode_text(data, "f")
+
+
+@pytest.mark.parametrize("encoding", ["utf-32-le", "utf-32-be"])
+def test_utf_32_is_refused_instead_of_misread(encoding: str) -> None:
+    data = "\ufeffa\n".encode(encoding)
+    with pytest.raises(UsageError, match="UTF-32"):
+        decode_text(data, "f")
+    transcoder = Utf8Transcoder("f")
+    with pytest.raises(UsageError, match="UTF-32"):
+        b"".join(transcoder.feed(bytes([byte])) for byte in data)
+
+
+@pytest.mark.parametrize("chunks", [[b"1\n", b"\xff\xfe\0"], [b"Z\xfcrich\n", b"\xe9"], [b"", b"a"]])
+def test_a_stream_without_a_mark_passes_at_once_and_unchanged(chunks: list[bytes]) -> None:
+    transcoder = Utf8Transcoder("f")
+    assert [transcoder.feed(chunk) for chunk in chunks] == chunks
 
 
 @pytest.mark.parametrize(
