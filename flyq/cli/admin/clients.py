@@ -74,7 +74,7 @@ def table(infos: list[ClientInfo], *, wide: bool = False) -> tuple[list[dict[str
 
 
 def _terminal_width() -> int:
-    from rich.console import Console  # slow to import, and not needed for a pipe
+    from rich.console import Console  # slow to import, and not needed for JSON
 
     return Console().width
 
