@@ -6,7 +6,6 @@ import socket
 import ssl
 from contextlib import suppress
 
-import pytest
 import uvloop
 
 from flyq.program.runtime import loop_factory, run_async
@@ -14,11 +13,9 @@ from flyq.security.tls.certificates import create_authority, issue_node
 from flyq.security.tls.identity import Identity
 
 
-@pytest.mark.parametrize(("version", "is_used"), [("0.23.0", False), ("0.24.0", True), ("1.0.0rc1", True)])
-def test_old_uvloop_is_ignored(monkeypatch, version, is_used):
-    monkeypatch.setattr(uvloop, "__version__", version)
+def test_programs_run_on_uvloop():
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        assert isinstance(runner.get_loop(), uvloop.Loop) == is_used
+        assert isinstance(runner.get_loop(), uvloop.Loop)
 
 
 def test_a_cancelled_tls_handshake_is_not_reported_as_an_error(tmp_path, caplog):
