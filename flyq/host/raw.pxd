@@ -119,6 +119,13 @@ cdef inline i64 wall_ms() noexcept:
     return <i64>now.tv_sec * 1000 + now.tv_nsec // 1000000
 
 
+cdef inline double clock_seconds(i64 clock) except -1:
+    cdef timespec now
+    if clock_gettime(clock, &now):
+        raise OSError("cannot read the system clock")
+    return now.tv_sec + now.tv_nsec * 1e-9
+
+
 cdef inline bytearray new_buffer(i64 size):
     return PyByteArray_FromStringAndSize(NULL, size)
 

@@ -90,6 +90,10 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+def clock_seconds(clock: int) -> float:
+    return time.clock_gettime(clock)
+
+
 def new_buffer(size: int) -> bytearray:
     """Compiled, the memory is not cleared."""
     return bytearray(size)

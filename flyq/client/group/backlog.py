@@ -6,7 +6,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.item import Item
 from flyq.client.group.runner import Runner, RunnerInputs
 from flyq.client.handlers.call import Call

@@ -12,7 +12,8 @@ from itertools import chain
 from operator import attrgetter, itemgetter
 
 from flyq.client.events import log
-from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.item import SPLIT, Item, State
 from flyq.client.group.runner import Runner, RunnerInputs
 from flyq.client.handler_batches import HandlerBatch, batch_of, records_of, split
@@ -54,7 +55,7 @@ class BatchRunner(Runner):
         """Finish the dead letters that are replayed for other groups, and return the remaining records."""
         remaining = []
         for record in records:
-            if record.headers and self.attempts.is_for_other_groups(record):
+            if self.attempts.is_for_other_groups(record):
                 tracker.finished(record.offset, record.leader_epoch)
             else:
                 remaining.append(record)

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.session import GroupSession
 from flyq.client.handlers.attempts import Attempts
 from flyq.client.handlers.call import Call, Series
@@ -19,11 +20,7 @@ from flyq.client.handlers.dead_letters import DeadLetters
 from flyq.client.handlers.failure import Failure
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.records import ConsumerRecord
-from flyq.host import accelerator
 from flyq.model.errors import ClientClosed, FlyqError
-
-if TYPE_CHECKING or accelerator.ENABLED:
-    from flyq.client.group import _runner
 
 MakeAttempts = Callable[[Call, Series | None], Coroutine[Any, Any, Failure | None]]
 
@@ -133,13 +130,3 @@ class Confirmation:
         self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, failure: Failure
     ) -> None:
         await self._dead_letters.send(record, attempts, failure)
-
-    # -- passes ----------------------------------------------------------------------------------------------
-
-    def rest_of_series(self, tracker: CommitTracker, call: Call, series: Series) -> Series:
-        """Return the series with which `call` continues after a success."""
-        return series
-
-    def new_store(self, tracker: CommitTracker, call: Call) -> _runner.Store:
-        """Return where the compiled loop puts successes that need no confirmation."""
-        return _runner.FinishedStore(tracker, tracker.in_order_from(call.record.offset))

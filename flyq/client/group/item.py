@@ -7,7 +7,8 @@ from enum import IntEnum, auto
 
 import msgspec
 
-from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.handlers.call import Sends
 from flyq.client.handlers.failure import Failure
 from flyq.client.handlers.outages import Outage

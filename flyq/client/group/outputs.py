@@ -17,7 +17,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from flyq.client.group.assignment import AssignedPartition, AssignmentState, CommitTracker
+from flyq.client.group.assignment import AssignedPartition, AssignmentState
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.producer.attempt import Send
 from flyq.client.records import ConsumerRecord, OffsetAndMetadata
 from flyq.model.errors import FlyqError
@@ -49,8 +50,6 @@ class RecordOutput(msgspec.Struct, gc=False, eq=False):
 
 class OutputTracker(CommitTracker):
     """A `CommitTracker` with the early output of its records, by offset."""
-
-    __slots__ = ("early", "generation", "owned")
 
     def __init__(self, owned: AssignedPartition, generation: int) -> None:
         super().__init__()
@@ -100,8 +99,6 @@ class Outputs:
         stops_at_rejections: Whether a rejected record and the later records of its partition must stay uncommitted.
     """
 
-    __slots__ = ("_assignments", "_generation", "_ready", "_with_early", "early_size", "size", "stops_at_rejections")
-
     def __init__(self, assignments: AssignmentState) -> None:
         self.size = 0
         self.early_size = 0
@@ -132,11 +129,6 @@ class Outputs:
             self._with_early[owned] = tracker
             return
         (self._ready.get(owned) or self._queue(owned)).append(entry)
-
-    def ready_queue(self, tracker: OutputTracker) -> deque[RecordOutput] | None:
-        """Return the queue to which `add` would now append the output of the tracker's oldest record, if any."""
-        is_current = tracker.generation == self._generation and tracker is tracker.owned.tracker
-        return self._queue(tracker.owned) if is_current and not tracker.early else None
 
     def _queue(self, owned: AssignedPartition) -> deque[RecordOutput]:
         return self._ready.setdefault(owned, deque())

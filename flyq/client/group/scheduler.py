@@ -55,6 +55,13 @@ class KeyedScheduler(Generic[T]):
         self._queues[order_key] = None
         self._running_keys.add(order_key)
 
+    def move(self, old_key: Hashable, new_key: Hashable) -> None:
+        """Do as `done` and then `occupy`, for a key without queued items."""
+        del self._queues[old_key]
+        self._running_keys.discard(old_key)
+        self._queues[new_key] = None
+        self._running_keys.add(new_key)
+
     def take_waiting(self, order_key: Hashable, may_take: Callable[[T], bool]) -> list[T]:
         """Remove the items behind the key's running item, if all of them may be taken."""
         if not (queue := self._queues[order_key]) or not all(map(may_take, queue)):

@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from typing import NamedTuple, Protocol
 
-from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.item import Item
 from flyq.client.handlers.failure import Failure
 from flyq.client.handlers.unconfirmed import Returned, UnconfirmedAttempts, UnconfirmedInputs
@@ -59,11 +60,6 @@ class UnconfirmedRecords(UnconfirmedAttempts[Source, ConsumerRecord]):
         self._order_key = order_key
         self._fence = self._producer._timeout_fence
         self._holds_fence = False
-        self._is_fenced = False
-        """Whether a new attempt's sends could fail because of an earlier timeout. Another run may hold the fence."""
-
-    def has_room(self, uncollected: int = 0) -> bool:
-        return not self._is_fenced and UnconfirmedAttempts.has_room(self, uncollected)
 
     def has_key_of(self, item: Item) -> bool:
         """Whether an earlier record of the item's key is unconfirmed."""
@@ -112,21 +108,21 @@ class UnconfirmedRecords(UnconfirmedAttempts[Source, ConsumerRecord]):
 
     def attach(self) -> None:
         self._fence.attach(self)
-        self._is_fenced = self._fence.is_up
+        self.window.is_closed = self._fence.is_up
 
     def detach(self) -> None:
         self._fence.detach(self)
 
     def on_timeout(self) -> bool:
         """Keep later sends from being stored. The producer calls this, possibly in another thread."""
-        self._is_fenced = True
+        self.window.is_closed = True
         for call in self._attempts.running.copy():
             call.may_defer = False  # its send may be the one that has timed out, so its key must wait
         self._run.call_in_loop(self._hold_fence, None)
         return True
 
     def _hold_fence(self, _: None) -> None:
-        self._holds_fence = self._is_fenced = True
+        self._holds_fence = self.window.is_closed = True
         self._loop.call_soon(self.review_fence)  # the producer has yet to fail the deliveries
 
     def review_fence(self) -> None:
@@ -141,5 +137,5 @@ class UnconfirmedRecords(UnconfirmedAttempts[Source, ConsumerRecord]):
         self._run.call_in_loop(self._resume, None)
 
     def _resume(self, _: None) -> None:
-        self._is_fenced = self._holds_fence or self._fence.is_up
+        self.window.is_closed = self._holds_fence or self._fence.is_up  # another run may hold it
         self._run.poll_and_dispatch()

@@ -7,7 +7,8 @@ longer polled, and its records no longer count.
 
 from __future__ import annotations
 
-from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.item import Item
 from flyq.client.handler_batches import last_of
 

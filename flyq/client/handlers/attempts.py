@@ -21,16 +21,17 @@ from typing import Any
 
 from flyq.client.coroutines import CANCELLED_OPERATION, run_returned
 from flyq.client.events import log
-from flyq.client.handlers.call import Call, Caller, Series, current_call
-from flyq.client.handlers.callers import ThreadCaller, direct_caller, executor_caller, exit_fork
+from flyq.client.handlers.call import Call, Caller, Sends, Series, current_call
+from flyq.client.handlers.callers import executor_caller, exit_fork
 from flyq.client.handlers.failure import ExecutorFailed, Failure, assess
 from flyq.client.handlers.sends import TrackedSends, Unconfirmed
 from flyq.client.handlers.settings import RunSettings, Supervision
 from flyq.client.handlers.signature import checked_handler
+from flyq.client.handlers.thread_caller import ThreadCaller
 from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
-from flyq.model.dead_letters import skips_replay
+from flyq.model.dead_letters import REPLAY_HEADER, skips_replay
 from flyq.model.errors import FlyqError
 
 CLEANUP_SECONDS = 5.0
@@ -63,10 +64,9 @@ class Attempts:
 
     Attributes:
         make: Makes an attempt, and returns its failure or None. It raises `Abandoned`, `ExecutorFailed`, or an
-            exception that must end the run. It may continue with the attempts of a `Series`, which must reuse a call
-            that is in `running`. The outcome is then that of the last attempt.
+            exception that must end the run. After a success, it may continue with a `Series`. The outcome is then that
+            of the last attempt.
         can_defer: Whether a call may set `may_defer`.
-        series_handler: The handler, if a `Call.fast_path` may call it.
         running: The attempts in progress, including hung ones.
         hung: The hung calls.
         starved: The number of calls that have waited for a thread or the decoder for a whole time limit.
@@ -102,20 +102,21 @@ class Attempts:
         self.can_defer = self._tracked_producer is not None and settings.batching is None
         # Threads, and under supervision a handler's leftover tasks, keep referring to their call.
         self._reuses_calls = settings.executor is None and not self._is_supervised
-        self.series_handler: Callable[..., Any] | None = None
-        self._caller = supervision.children or self._new_caller(checked_handler(handler, settings))
+        self._handler = None if self._is_isolated else checked_handler(handler, settings)
+        self._deserializer = settings.deserializer
+        self._caller = supervision.children or self._new_caller()
+        """None if the handler runs on the event loop."""
         self._warn_if_not_async = settings.concurrency > 1
         self._forks = _forks
         self.make = self._traced if spans.is_on else self._make
 
-    def _new_caller(self, handler: Callable[..., Any]) -> Caller:
-        settings = self._settings
+    def _new_caller(self) -> Caller | None:
+        settings, handler = self._settings, self._handler
+        assert handler is not None
         if settings.executor is None:
-            if self._reuses_calls and not self._spans.is_on and inspect.iscoroutinefunction(handler):
-                self.series_handler = handler
-            return direct_caller(handler, settings.deserializer)
+            return None
         if isinstance(settings.executor, ThreadPoolExecutor) or settings.producer or settings.exactly_once:
-            return ThreadCaller(handler, settings, self._spans, self._take_next and self._continue_series)
+            return ThreadCaller(handler, settings, self._spans, self._take_next and self._continue_in_thread)
         return executor_caller(handler, settings, self._spans)
 
     # -- one attempt -----------------------------------------------------------------------------------------
@@ -127,56 +128,30 @@ class Attempts:
             return failure
 
     async def _make(self, call: Call, series: Series | None = None) -> Failure | None:
-        """Make the attempt and, after each success, the next one of `series`. See the attribute `make`.
-
-        The steps are not functions of their own, because a call would cost as much as a short handler.
-        """
+        """Make the attempt and, after each success, the next one of `series`. See the attribute `make`."""
         failure = None
         self.running[call] = None
         token = current_call.set(call) if call.number > 1 or self._publishes_calls else None
-        call.started = started = boot_time()
-        producer = self._tracked_producer
+        call.started = call.began = boot_time()
         try:
             while True:
-                if call.record.headers and self.is_for_other_groups(call.record):
+                if self.is_for_other_groups(call.record):
                     return None
                 if self.hung and self.is_hung(call.record):
                     return self._timeout(call, _NOT_CALLED)._replace(was_skipped=True)
-                if producer is not None:
-                    call.sends = TrackedSends(producer, self._is_blocking, call.started, task=call.task)
                 try:
-                    result = self._caller(call)
-                    if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
-                        if call.fast_path is not None:
-                            result = call.fast_path(call, result)
-                        if (result := await result) is not None:
-                            await run_returned(result)
-                    elif self._warn_if_not_async:
-                        self._warn_of_plain_function()
-                    if type(call.sends) is TrackedSends:
-                        call.sends.task = None
-                    if _forks != self._forks:
-                        exit_fork(None)
-                    if call.lost_output is not None:
-                        self._stop_run(call.lost_output)
-                    if call.timed_out_at is not None or call.is_abandoned:
-                        raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
-                    if call.may_defer:
-                        call.is_unconfirmed = True
-                    else:
-                        # The producer's timeout applies from here, so that an outage is not taken for a hung handler.
-                        started = call.started
-                        call.started = inf
-                        if call.sends is not None and call.sends.needs_confirmation():
-                            await call.sends.confirm()
+                    result = self._call_handler(call)
+                    if self._is_awaitable(result) and (result := await result) is not None:
+                        await run_returned(result)
+                    if (sends := self._after_return(call)) is not None:
+                        await sends.confirm()
                 except BaseException as error:
-                    if type(error) is GeneratorExit and not self._is_current(call):
+                    if type(error) is GeneratorExit and not _is_current(call):
                         token = None  # the task is being garbage collected, in another context
                         raise
-                    started = started if call.started == inf else call.started  # a thread may have begun it later
                     failure = await self._failure(call, error)
                     break
-                if series is None or not self._reuses_calls or next(series, None) is None:
+                if series is None or not self._reuses_calls or not series.advance(call):
                     break
         finally:
             del self.running[call]
@@ -184,25 +159,62 @@ class Attempts:
                 current_call.reset(token)
             if call.is_abandoned:
                 self.hung.discard(call)
-        if self._on_call is not None and not call.is_unconfirmed:
-            self._on_call(call.record.topic, failure is None, boot_time() - started)
+        if not call.is_unconfirmed:
+            self._report(call, failure is None)
         return failure
 
-    def _warn_of_plain_function(self) -> None:
-        self._warn_if_not_async = False
-        log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
+    def _call_handler(self, call: Call) -> Any:
+        """Return the handler's result, which may be awaitable."""
+        if self._tracked_producer is not None:
+            call.sends = TrackedSends(self._tracked_producer, self._is_blocking, call.started, task=call.task)
+        if self._caller is not None:
+            return self._caller(call)
+        handler: Any = self._handler
+        # Each attempt decodes again, so that it does not see an earlier attempt's changes.
+        record = call.record if self._deserializer is None else self._deserializer.deserialize(call.record)
+        if call.sends is None or (producer := call.sends.producer) is None:
+            return handler(record)
+        return handler(record, producer=producer)
 
-    def conditions_of_success(self, call: Call) -> list[tuple[object, str, object]]:
-        """The attributes that `_make` checks after a handler has returned, each with the value that it requires."""
-        forks = sys.modules[__name__], "_forks", self._forks
-        return [forks, (call, "lost_output", None), (call, "timed_out_at", None), (call, "is_abandoned", False)]
+    def _is_awaitable(self, result: object) -> bool:
+        if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
+            return True
+        if self._warn_if_not_async:
+            self._warn_if_not_async = False
+            log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
+        return False
+
+    def _after_return(self, call: Call) -> Sends | None:
+        """Raise unless the handler's return counts. Return its sends, if the attempt must wait for them."""
+        sends = call.sends
+        if sends is not None and type(sends) is TrackedSends:
+            sends.task = None
+        if _forks != self._forks:
+            exit_fork(None)
+        if call.lost_output is not None:
+            self._stop_run(call.lost_output)
+        if call.timed_out_at is not None or call.is_abandoned:
+            raise Abandoned  # the handler may have swallowed its cancellation, so its return proves nothing
+        if call.may_defer:
+            call.is_unconfirmed = True
+            return None
+        if sends is None or not sends.needs_confirmation():
+            return None
+        # The producer's timeout applies from here, so that an outage is not taken for a hung handler.
+        call.began, call.started = call.started, inf
+        return sends
+
+    def _report(self, call: Call, has_succeeded: bool) -> None:
+        if self._on_call is not None:
+            started = call.began if call.started == inf else call.started
+            self._on_call(call.record.topic, has_succeeded, boot_time() - started)
 
     def count_stored(self, records: Iterable[ConsumerRecord], stored: list[Unconfirmed]) -> None:
         """Report the success of unconfirmed attempts, whose records `records` begins with."""
         if self._on_call is not None:
             now = boot_time()
             for sends, record in zip(stored, records, strict=False):
-                assert type(sends) is TrackedSends  # a supervised run has no fast path
+                assert type(sends) is TrackedSends  # a supervised run keeps them whole
                 self._on_call(record.topic, True, now - sends.started)
 
     async def confirm(self, call: Call) -> Failure | None:
@@ -216,13 +228,8 @@ class Attempts:
             failure = await self._failure(call, error)
             with self._spans.process(call.record, call.number):  # the attempt's own span has ended with its handler
                 self._spans.failed(call.record, failure.error, failure.summary)
-        if self._on_call is not None:
-            self._on_call(call.record.topic, failure is None, boot_time() - call.started)
+        self._report(call, failure is None)
         return failure
-
-    @staticmethod
-    def _is_current(call: Call) -> bool:
-        return asyncio._get_running_loop() is not None and asyncio.current_task() is call.task
 
     async def _failure(self, call: Call, error: BaseException) -> Failure:
         assert call.task is not None
@@ -255,9 +262,13 @@ class Attempts:
         return assess(error, call, self._settings.retry)
 
     def is_for_other_groups(self, record: ConsumerRecord) -> bool:
-        return skips_replay(self._group_id, record.headers, record.topic, record.timestamp, record.key, record.value)
+        headers = record.headers
+        for name, _ in headers:
+            if name == REPLAY_HEADER:
+                return skips_replay(self._group_id, headers, record.topic, record.timestamp, record.key, record.value)
+        return False
 
-    def _continue_series(self, call: Call) -> bool:
+    def _continue_in_thread(self, call: Call) -> bool:
         """In the handler's thread, finish the call's record and start the next in its place, if there is one.
 
         If the call has sends, `take_next` must keep them as an unconfirmed attempt.
@@ -273,7 +284,7 @@ class Attempts:
                 call.sends = TrackedSends(self._tracked_producer, True, call.started)
         if self._on_call is not None and call.sends is None:
             self._on_call(topic, True, call.started - started)
-        return not (call.record.headers and self.is_for_other_groups(call.record))
+        return not self.is_for_other_groups(call.record)
 
     # -- the time limit --------------------------------------------------------------------------------------
 
@@ -303,8 +314,7 @@ class Attempts:
             return
         call.is_abandoned = True
         self.hung.add(call)
-        if self._on_call is not None:
-            self._on_call(call.record.topic, False, boot_time() - call.started)
+        self._report(call, False)
         consequence = "; it cannot be cancelled, and counts towards concurrency until it returns"
         self._on_hung(call, self._timeout(call, consequence))
 
@@ -334,6 +344,10 @@ class Attempts:
         for call in self.running:
             with call.lock:
                 call.is_abandoned = True
+
+
+def _is_current(call: Call) -> bool:
+    return asyncio._get_running_loop() is not None and asyncio.current_task() is call.task
 
 
 def _holds_thread(call: Call) -> bool:

@@ -1,4 +1,4 @@
-"""Calls a handler on the event loop, in a thread or in an application's executor. See also `child_pool.py`."""
+"""Calls a handler in an application's executor. See also `thread_caller.py` and `child_pool.py`."""
 
 from __future__ import annotations
 
@@ -6,45 +6,21 @@ import asyncio
 import inspect
 import os
 import pickle
-import threading
 import traceback
 from collections.abc import Callable
-from concurrent.futures import Executor, ThreadPoolExecutor
+from concurrent.futures import Executor
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from functools import partial
 from typing import Any, NoReturn
 
 from flyq.client.handlers.call import Call, Caller, current_call
-from flyq.client.handlers.contexts import CallerContext, RunInContext, run_with
+from flyq.client.handlers.contexts import CallerContext, run_with
 from flyq.client.handlers.failure import ExecutorFailed, Failed, assess, describe
-from flyq.client.handlers.remote_producer import ProducerServer, RemoteProducer, Request
-from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.producer.misuse import misuse, stop_current_run
-from flyq.client.producer.origins import own_origin
-from flyq.client.records import AnyRecord
-from flyq.client.serialization import RecordDeserializer
+from flyq.client.producer.misuse import stop_current_run
 from flyq.client.tracing.attempts import AttemptSpans
-from flyq.host.clock import boot_time
 from flyq.host.console.standard_streams import flush_standard_streams
-from flyq.model.errors import UsageError
-
-_SERIES_SECONDS = 0.01
-"""A thread takes further records for this long, because a round trip to the event loop costs more than a short call."""
-
-
-def direct_caller(handler: Callable[..., Any], deserializer: RecordDeserializer | None) -> Caller:
-    """Call the handler in the caller's thread."""
-
-    def call_handler(call: Call) -> Any:
-        # Each attempt decodes again, so that it does not see an earlier attempt's changes.
-        record = call.record if deserializer is None else deserializer.deserialize(call.record)
-        if call.sends is None or (producer := call.sends.producer) is None:
-            return handler(record)
-        return handler(record, producer=producer)
-
-    return call_handler
 
 
 def exit_fork(error: BaseException | None) -> NoReturn:
@@ -58,132 +34,6 @@ def exit_fork(error: BaseException | None) -> NoReturn:
         os._exit(code & 255 if isinstance(code, int) else int(code is not None))
 
 
-def decodes_in_own_threads(settings: RunSettings) -> bool:
-    """With the application's pool, its deserializer may use objects that belong to the event loop's thread."""
-    return type(settings.executor).__module__.startswith("flyq.")
-
-
-class ThreadCaller:
-    """Calls a plain function in a pool of threads.
-
-    `take_next`, if given, runs in the thread after a success. It may put another record into the call and return True.
-    """
-
-    def __init__(
-        self,
-        handler: Callable[..., Any],
-        settings: RunSettings,
-        spans: AttemptSpans,
-        take_next: Callable[[Call], bool] | None,
-    ) -> None:
-        assert settings.executor is not None
-        self._executor = settings.executor
-        self._handler = handler
-        self._settings = settings
-        self._spans = spans
-        self._pid = os.getpid()
-        self._decoding = threading.Lock()  # a deserializer need not be thread-safe
-        module = type(self._executor).__module__
-        # An application's own kind of pool may rely on one `submit` for each record.
-        is_plain = isinstance(self._executor, ThreadPoolExecutor) and module.startswith(("concurrent.", "flyq."))
-        needs_loop = spans.is_on or (settings.producer is not None and not settings.has_blocking_producer)
-        self._take_next = take_next if is_plain and not needs_loop else None
-        self._decodes_in_thread = self._take_next is not None or decodes_in_own_threads(settings)
-
-    async def __call__(self, call: Call) -> Any:
-        remote = None
-        if call.sends is not None and not self._settings.has_blocking_producer and call.sends.producer is not None:
-            server = ProducerServer(call.sends.producer)
-            loop = asyncio.get_running_loop()
-            remote = RemoteProducer(partial(_request_from_thread, server, loop, copy_context(), call))
-        record = None if self._decodes_in_thread else self._decode(call)
-        context = copy_context()
-        context.run(current_call.set, call)
-        caller = CallerContext(self._settings.context_scope, context)
-        work = partial(self._spans.bind(self._in_thread), call, record, remote, caller)
-        call.is_queued = True
-        call.lock = threading.Lock()
-        return await _submit(self._executor, call, work)
-
-    def _decode(self, call: Call) -> AnyRecord:
-        if (deserializer := self._settings.deserializer) is None:
-            return call.record
-        if not self._decoding.acquire(blocking=False):
-            call.is_queued = True
-            self._decoding.acquire()
-            call.started = boot_time()
-            call.is_queued = False
-        try:
-            return deserializer.deserialize(call.record)
-        finally:
-            self._decoding.release()
-
-    def _in_thread(
-        self, call: Call, record: AnyRecord | None, remote: RemoteProducer | None, caller: CallerContext
-    ) -> Any:
-        if call.is_abandoned:  # the run has ended
-            return None
-        call.thread = threading.get_ident()
-        call.started = boot_time()
-        call.is_queued = False
-        if self._take_next is not None:
-            caller.context.run(own_origin, None)  # otherwise each call that sends would create one
-        call_handler = partial(self._call_handler, call, record, remote)
-        try:
-            return self._call_series(call, call_handler, caller.for_this_thread(call))
-        except BaseException as error:
-            return Failed(assess(error, call, self._settings.retry))
-
-    def _call_series(self, call: Call, call_handler: Callable[[], Any], run: RunInContext) -> Any:
-        deadline = call.started + _SERIES_SECONDS
-        take_next = self._take_next
-        while (coroutine := run(call_handler)) is None:
-            if take_next is None or call.started >= deadline or not take_next(call):
-                break
-        return coroutine
-
-    def _call_handler(self, call: Call, record: AnyRecord | None, remote: RemoteProducer | None) -> Any:
-        """Return the handler's result if that is a coroutine."""
-        if type(sends := call.sends) is TrackedSends:
-            sends.thread = call.thread
-        producer = remote if remote is not None or sends is None else sends.producer
-        try:
-            if record is None:
-                record = call.record if self._settings.deserializer is None else self._decode(call)
-            if call.is_abandoned:
-                return None
-            result = self._handler(record) if producer is None else self._handler(record, producer=producer)
-            if os.getpid() != self._pid:
-                exit_fork(None)
-            if result is not None and inspect.iscoroutine(result):
-                return result
-            if remote is not None:
-                remote.run_callbacks()
-        except BaseException as error:
-            if os.getpid() != self._pid:
-                exit_fork(error)
-            raise
-        finally:
-            if type(sends) is TrackedSends:
-                sends.thread = None
-        return None
-
-
-def _request_from_thread(
-    server: ProducerServer, loop: asyncio.AbstractEventLoop, context: Context, call: Call, request: Request
-) -> Any:
-    if asyncio._get_running_loop() is loop:
-        raise misuse("a plain function gets a blocking producer; make the handler and its decorators `async def`")
-    if call.is_abandoned:
-        raise UsageError("the handler's attempt has ended, so its producer sends no more records")
-    # The handler's own context has its current span, but a thread that it started may have none.
-    context = copy_context() if current_call.get() is call else context.copy()
-    work = server.serve(request)
-    if type(call.sends) is TrackedSends and call.sends.is_called_by_handler():
-        work = call.sends.run_for_handler(work)
-    return context.run(asyncio.run_coroutine_threadsafe, work, loop).result()
-
-
 def executor_caller(handler: Callable[..., Any], settings: RunSettings, spans: AttemptSpans) -> Caller:
     """Call a plain function in an executor that may pickle it."""
 
@@ -193,7 +43,7 @@ def executor_caller(handler: Callable[..., Any], settings: RunSettings, spans: A
         portable = Call(record if settings.batching is None else call.record, call.number, call.limit)
         caller = CallerContext(settings.context_scope, copy_context())
         work = partial(_call_and_capture, os.getpid(), caller, partial(spans.bind(handler), record), portable)
-        if isinstance(outcome := await _submit(settings.executor, call, work), BaseException):
+        if isinstance(outcome := await submit(settings.executor, call, work), BaseException):
             raise Failed(assess(outcome, call, settings.retry))
         return outcome
 
@@ -227,7 +77,7 @@ def _picklable(error: BaseException) -> BaseException:
     return portable
 
 
-async def _submit(executor: Executor, call: Call, work: Callable[[], Any]) -> Any:
+async def submit(executor: Executor, call: Call, work: Callable[[], Any]) -> Any:
     call.in_executor = True
     try:
         outcome = await asyncio.get_running_loop().run_in_executor(executor, work)

@@ -70,6 +70,12 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
     def producer(self) -> Any:
         return (BlockingTrackedProducer if self._is_blocking else TrackedProducer)(self._target, self)
 
+    def only_delivery(self) -> Delivery | None:
+        """Return the delivery of an attempt that has made one send, and has no other."""
+        if self._calls or self._failed_tasks or len(self._results) != 1:
+            return None
+        return result if type(result := self._results[0]) is Delivery else None
+
     def is_called_by_handler(self) -> bool:
         """Whether the caller is the running handler, or a task for which only that handler waits."""
         if self.thread is not None and self.thread == threading.get_ident():

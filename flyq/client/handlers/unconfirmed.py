@@ -66,6 +66,8 @@ class UnconfirmedAttempts(ABC, Generic[S, T]):
         self._producer = self._settings.producer
         self._loop = asyncio.get_running_loop()
         self.window = Window(self._producer.settings.buffer_memory)
+        self.buffer = self._producer if self._settings.has_blocking_producer else self._producer._writer
+        """Has the producer's `buffered_bytes`."""
         self._round: deque[Returned[S, T]] = deque()
         self._next_round: deque[Returned[S, T]] = deque()
         self._waiters: list[asyncio.Future[None]] = []
@@ -105,9 +107,7 @@ class UnconfirmedAttempts(ABC, Generic[S, T]):
 
     def has_room(self, uncollected: int = 0) -> bool:
         """Whether an attempt may start, if `uncollected` others have returned but are not added yet. Thread-safe."""
-        window = self.window
-        used = window.used + uncollected
-        return not used or (used < 2 * window.size and self._producer.buffered_bytes < window.max_bytes)
+        return self.window.has_room(uncollected, self.buffer.buffered_bytes)
 
     def open(self, source: S) -> Returned[S, T]:
         """Return where to append attempts. The caller must add their number to `window.used`."""
@@ -213,8 +213,8 @@ class UnconfirmedAttempts(ABC, Generic[S, T]):
         """Wait for the outcome of the first attempt, and return whether it has succeeded."""
         item = returned.items[0]
         sends = TrackedSends.of(returned.sends[0], 0.0)
-        call = Call(self._record_of(item), self._attempt_number(item), self._settings.retry.attempts, sends=sends)
-        call.started = sends.started
+        call = Call(self._record_of(item), self._attempt_number(item), self._settings.retry.attempts)
+        call.sends, call.started = sends, sends.started
         failure = await self._attempts.confirm(call)
         self.collect()
         if self._is_abandoned:

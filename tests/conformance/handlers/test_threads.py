@@ -35,7 +35,7 @@ def client(flyq_broker):
 def always_short(monkeypatch):
     """Otherwise a busy machine would make calls long, and end each series after a few."""
     monkeypatch.setattr("flyq.client.group.call_lengths.SHORT_SECONDS", HANG_SECONDS)
-    monkeypatch.setattr("flyq.client.handlers.callers._SERIES_SECONDS", HANG_SECONDS)
+    monkeypatch.setattr("flyq.client.handlers.thread_caller._SERIES_SECONDS", HANG_SECONDS)
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """What an exactly-once run keeps of a handler's output, and what it does with that output after an abort."""
 
+from contextvars import copy_context
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -7,9 +8,10 @@ import pytest
 
 from flyq.client.group.confirmation import ConfirmationInputs
 from flyq.client.group.exactly_once import ExactlyOnce, _TooManyRejections
+from flyq.client.group.output_series import OutputSeries
 from flyq.client.group.outputs import Output, RecordOutput
 from flyq.client.handler_batches import batch_of
-from flyq.client.handlers.call import Call
+from flyq.client.handlers.call import Call, Series
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ProducerSettings
 from flyq.model import errors as e
@@ -31,6 +33,11 @@ def entry(size=100, **fields):
 
 def dead_letter():
     return entry(record=None, rejection=e.KeyRequired("an earlier record has no key"))
+
+
+class Endless(Series):
+    def advance(self, call):
+        return True
 
 
 class Run:
@@ -55,12 +62,13 @@ class Run:
         """Run a series of attempts, each an input and the size of its output. Return the output that is kept."""
         tracker = self.owned.tracker = self.confirmation.new_tracker(self.owned)
         tracker.added(0)  # an unfinished record keeps the output in the tracker
-        call, remaining = Call(record(0), 1, 1, sends=self.confirmation._new_sends()), list(calls)
-        series = self.confirmation.rest_of_series(tracker, call, (call for _ in calls[1:]))
-        while call is not None:
-            call.record, call.sends.size = remaining.pop(0)
+        series = OutputSeries(Endless(), self.confirmation._target, tracker)
+        call, context = Call(record(0), 1, 1), copy_context()
+        context.run(series.begin, call)
+        for call.record, call.sends.size in calls:
             call.sends.records = ["a send"] if call.sends.size else None
-            call = next(series, None)
+            if not context.run(series.advance, call):
+                break
         return list(tracker.early.values())
 
     async def abort(self, cause, *entries, write_failed=True, details=None, failure=None):
@@ -94,17 +102,6 @@ async def test_the_input_is_kept_only_if_it_can_become_a_dead_letter(topic):
     single, batch = Run(topic).handle((record(1), 10), (batch_of([record(2), record(4)]), 10))
     assert (single.record, single.batch_end) == (record(1) if topic else None, None)
     assert (batch.record, batch.offset, batch.batch_end, batch.leader_epoch) == (None, 2, 4, 4)
-
-
-async def test_the_compiled_loop_finishes_records_only_while_no_output_is_early(monkeypatch):
-    compiled = Mock(OutputStore=lambda tracker, unfinished, *_: unfinished)
-    monkeypatch.setattr("flyq.client.group.exactly_once._runner", compiled, raising=False)
-    run, first = Run(), Call(record(0), 1, 1)
-    tracker = run.owned.tracker = run.confirmation.new_tracker(run.owned)
-    tracker.added(0, 1)
-    assert list(run.confirmation.new_store(tracker, first)) == [0, 1]
-    tracker.early[1] = entry()
-    assert run.confirmation.new_store(tracker, first) is None
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 import flyq
-from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.batch_runner import BatchRunner
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.item import QUEUED, WAITING, Item
 from flyq.client.group.runner import _RECHECK_SECONDS, Runner
 from flyq.client.group.scheduler import KeyedScheduler

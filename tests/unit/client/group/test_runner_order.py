@@ -268,7 +268,7 @@ class ScriptedProducer(Producer):
 
     def __init__(self) -> None:
         self.settings = ProducerSettings()
-        self._writer = SimpleNamespace(accumulator=SimpleNamespace(buffered=0), flush=AsyncMock())
+        self._writer = SimpleNamespace(buffered_bytes=0, flush=AsyncMock())
         self._timeout_fence = TimeoutFence()
         self.batches: dict[int, Batch] = {}
 
@@ -358,6 +358,19 @@ async def test_a_key_returns_to_passes_once_its_handler_no_longer_suspends(monke
     await group.settle()
     await group.step("finish")
     assert (group.committed, len(set(tasks))) == (22, 2)
+    await group.runner.stop(0)
+
+
+async def test_keys_that_return_to_passes_keep_the_order_of_offsets(monkeypatch) -> None:
+    monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.group.passes.SHORT_SECONDS", 3600)
+    group, started = Group("cAcB" + "ab" * 10, "key", 64, 0.0), []
+    group.check_start = lambda record: started.append(record.offset)
+    await group.settle()
+    group.end_call("finish", 0)
+    group.end_call("finish", 1)
+    await group.settle()
+    assert started == list(range(24))
     await group.runner.stop(0)
 
 

@@ -4,7 +4,8 @@ import pytest
 
 from flyq import ConsumerRecord, TopicPartition
 from flyq.client.consumer.fetch_state import PartitionState
-from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.item import Item
 from flyq.client.group.waiting_partitions import MAX_PARKED_RECORDS, REDUCED_LIMIT, WaitingPartitions
 from flyq.client.handler_batches import batch_of

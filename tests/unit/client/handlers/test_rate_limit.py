@@ -5,7 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq import ConsumerRecord
-from flyq.client.group.assignment import AssignedPartition, CommitTracker
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.group.item import Item
 from flyq.client.group.offset_order import OffsetOrderScheduler
 from flyq.client.handlers.rate_limit import Rate, RateLimit

@@ -23,7 +23,7 @@ def test_the_window_follows_the_rate(rate):
 def test_a_burst_within_the_quota_does_not_open_the_window():
     window = Window(2**25)
     for _ in range(1_000):
-        window.confirmed(20, 0.0)
+        window.confirmed(40, 0.0)
     assert window.size == 60
 
 
@@ -54,7 +54,7 @@ def test_the_window_begins_again_after_a_failure():
     window = Window(2**25)
     settle(window, 10**6, 0.005)
     window.failed()
-    assert window.limit == 2
+    assert window.has_room(1, 0) and not window.has_room(2, 0)
 
 
 def test_a_slow_confirmation_never_opens_the_window():
@@ -70,3 +70,17 @@ def test_a_slow_single_attempt_raises_the_target_to_twice_its_time_within_a_limi
     window.size = 1
     window.confirmed(1, latency)
     assert settle(window, 300, 0.0) == pytest.approx(target, abs=0.05)
+
+
+def test_a_full_buffer_admits_only_one_attempt_and_a_closed_window_none():
+    window = Window(400)
+    assert (window.has_room(1, 99), window.has_room(1, 100), window.has_room(0, 100)) == (True, False, True)
+    window.is_closed = True
+    assert not window.has_room(0, 0)
+
+
+@pytest.mark.parametrize(("seconds", "throttle", "is_slow"), [(0.1, 0.0, False), (0.9, 0.0, True), (0.1, 0.1, True)])
+def test_output_is_slow_if_it_is_throttled_or_takes_most_of_a_second(seconds, throttle, is_slow):
+    window = Window(2**25)
+    window.confirmed(10, seconds, throttle)
+    assert window.is_slow is is_slow

@@ -1,0 +1,136 @@
+"""What a handler's thread does between two records of a group. See `threads.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import deque
+from collections.abc import Callable, Hashable
+from typing import Any, NamedTuple
+
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.backlog import Polled
+from flyq.client.group.call_lengths import CallLengths
+from flyq.client.group.commit_tracker import CommitTracker
+from flyq.client.group.item import Item
+from flyq.client.group.pauses import Pauses
+from flyq.client.group.scheduler import KeyedScheduler
+from flyq.client.group.session import GroupSession
+from flyq.client.group.unconfirmed import ReturnedRecords, Source, UnconfirmedRecords
+from flyq.client.handlers.call import Call, Series
+from flyq.client.handlers.unconfirmed import Returned
+from flyq.client.records import ConsumerRecord
+from flyq.host import raw
+from flyq.host.clock import BOOT_CLOCK
+
+
+class SharedWithThreads(NamedTuple):
+    """The parts of a runner that its threads use. They change these only while they hold `lock`."""
+
+    lock: threading.RLock
+    backlog: deque[Polled]
+    scheduler: KeyedScheduler[Item]
+    pauses: Pauses
+    unconfirmed: UnconfirmedRecords | None
+    lengths: CallLengths
+    stopping: asyncio.Event
+
+
+class ThreadSeries(Series):
+    """One object serves all threads. Except for `advance`, the caller must hold the lock.
+
+    Attributes:
+        has_withdrawn_start: Whether a record has counted as running for a moment, although it did not start.
+    """
+
+    def __init__(
+        self, shared: SharedWithThreads, session: GroupSession, order_key: Callable[[ConsumerRecord], Hashable]
+    ) -> None:
+        self.has_withdrawn_start = False
+        self._lock, self._backlog, self._scheduler, self._pauses, self._unconfirmed, self._lengths, stopping = shared
+        self._is_stopping = stopping.is_set
+        self._busy_keys = shared.scheduler.keys
+        self._may_deliver = session.may_deliver
+        self._order_key = order_key
+        self._clock = BOOT_CLOCK
+        self._succeeded: list[ReturnedRecords] = []
+        self._succeeded_count = 0
+
+    def take_succeeded(self) -> list[ReturnedRecords]:
+        succeeded, self._succeeded, self._succeeded_count = self._succeeded, [], 0
+        return succeeded
+
+    def next_free_key(self, own_key: Hashable) -> Hashable:
+        """Queue the backlog's leading records whose keys are busy, except `own_key`. Return the next key, or None."""
+        while self._backlog:
+            polled = self._backlog[0]
+            records = polled.records
+            while records:
+                if (order_key := self._order_key(records[0])) not in self._busy_keys or order_key == own_key:
+                    return order_key
+                self._scheduler.add(order_key, Item(polled.owned, polled.tracker, records.popleft()))
+            self._backlog.popleft()
+        return None
+
+    def advance(self, call: Call) -> bool:
+        """If this returns False, the call's success is not kept, but left to the event loop."""
+        now: float = raw.clock_seconds(self._clock)
+        # Waiting for the lock could deadlock, because the loop may want `call.lock`.
+        if not self._lock.acquire(False):
+            return False
+        try:
+            self._lengths.add(now - call.started)
+            item = call.item
+            if item.attempts != 1 or item.overtaken is not None or self._is_stopping():
+                return False
+            unconfirmed = self._unconfirmed
+            if unconfirmed is not None and not (call.may_defer and unconfirmed.has_room(self._succeeded_count + 1)):
+                return False
+            owned, tracker, record = item.owned, item.tracker, item.record
+            if not self._start_following(item):
+                return False
+            self._keep(owned, tracker, record, call.sends)
+            call.record, call.started = item.record, now
+            return True
+        finally:
+            self._lock.release()
+
+    def _start_following(self, item: Item) -> bool:
+        """Do as `Runner._free_key` for the item, and as `Runner._start_queued` for the record that it then holds."""
+        scheduler, own_key = self._scheduler, self._order_key(item.record)
+        if scheduler.waiting and (queued := scheduler.peek_after(own_key)) is not None:
+            if queued.attempts or not self._start(item, queued.owned, queued.tracker, queued.record):
+                return False
+            scheduler.done(own_key)
+            scheduler.take()
+            return True
+        if (order_key := self.next_free_key(own_key)) is None:
+            return False
+        polled = self._backlog[0]
+        if not self._start(item, polled.owned, polled.tracker, polled.records[0]):
+            return False
+        polled.records.popleft()
+        scheduler.move(own_key, order_key)
+        return True
+
+    def _start(self, item: Item, owned: AssignedPartition, tracker: CommitTracker, record: ConsumerRecord) -> bool:
+        """Put the record into the item, or change nothing and return False if it may not start."""
+        owned.running_count += 1  # before the checks, because a revocation does not take the lock
+        # The loop learns of a pause in a handler's thread only later.
+        is_paused = owned in self._pauses.partitions or (owned.state is not None and owned.state.paused)
+        if is_paused or tracker is not owned.tracker or not self._may_deliver(owned):
+            owned.running_count -= 1
+            self.has_withdrawn_start = True
+            return False
+        if (offset := record.offset) > owned.highest_started:
+            owned.highest_started = offset
+        item.owned, item.tracker, item.record = owned, tracker, record
+        return True
+
+    def _keep(self, owned: AssignedPartition, tracker: CommitTracker, record: ConsumerRecord, sends: Any) -> None:
+        if not self._succeeded or self._succeeded[-1].source.tracker is not tracker:
+            self._succeeded.append(Returned(Source(owned, tracker)))
+        returned = self._succeeded[-1]
+        returned.items.append(record)
+        returned.sends.append(sends)
+        self._succeeded_count += 1
