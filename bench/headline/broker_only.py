@@ -25,7 +25,8 @@ from flyq.model.messages.core import ProducePartition, ProduceRequest
 from flyq.net.client import UPGRADE_PATH, UPGRADE_PROTOCOL
 from flyq.protocol import apis
 from flyq.protocol.codec import encode_message
-from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
+from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame
+from flyq.protocol.frame_parser import parse_frame_header
 from flyq.records.builder import encode_batch
 
 _VALUE_BYTES, _BATCH_RECORDS = 1016, 16

@@ -19,7 +19,6 @@ from flyq.metadata.image.group_image import OffsetEntry
 from flyq.metadata.image.records import WrittenOffset
 from flyq.model import cbor
 from flyq.model.errors import CorruptBatch, MalformedCbor
-from flyq.records import plain_cbor
 
 FORMAT = 1
 
@@ -64,7 +63,7 @@ def encode_written(written: Sequence[WrittenOffset]) -> tuple[list[bytes | None]
         (e := w.entry) and (FORMAT, e.offset, e.leader_epoch, e.metadata, e.time_ms, e.member, e.seq, e.index)
         for w in written
     ]
-    return plain_cbor.encode_each(keys), plain_cbor.encode_each(values)
+    return [cbor.encode(key) for key in keys], [None if value is None else cbor.encode(value) for value in values]
 
 
 class _Key(msgspec.Struct, array_like=True, forbid_unknown_fields=True):

@@ -146,3 +146,8 @@ cdef inline int put_bytes(bytearray buffer, i64 at, const char* data, i64 size) 
 
 cdef inline int extend(bytearray buffer, const char* data, i64 size) except -1:
     return put_bytes(buffer, PyByteArray_GET_SIZE(buffer), data, size)
+
+
+cdef inline i64 order(bytes first, bytes second) except? -1:
+    cdef i64 difference = memcmp(<const char*>first, <const char*>second, min(len(first), len(second)))
+    return difference if difference else len(first) - len(second)

@@ -110,3 +110,8 @@ def put_bytes(buffer: bytearray, at: int, data: bytes | bytearray, size: int) ->
 
 def extend(buffer: bytearray, data: bytes | bytearray, size: int) -> None:
     buffer += data[:size]
+
+
+def order(first: bytes, second: bytes) -> int:
+    """Return a negative number if `first` sorts before `second`, 0 if they are equal, and else a positive number."""
+    return -1 if first < second else first != second

@@ -2,57 +2,43 @@
 
 from __future__ import annotations
 
-import struct
 from typing import TypeAlias
 
-from flyq.host import accelerator
-from flyq.kafka.wire import INT32, Reader
+from flyq.host import raw
+from flyq.kafka import wire
 from flyq.model.messages.kafka_group import NamedOffset
-
-if accelerator.ENABLED:
-    from flyq.kafka import _wire
-
-_OFFSET = struct.Struct(">iq")
-"""Partition and offset."""
-_NO_ERROR = b"\0\0"
 
 DecodedCommit: TypeAlias = tuple[str, int, str, str | None, list[NamedOffset], bytes]
 """The group, the generation, the member id, the instance id, the offsets, and the response to send if all offsets are
 stored, without its throttle time. That response is empty unless the request has exactly one topic, with offsets."""
 
 
-def python_read_commit(reader: Reader, version: int) -> DecodedCommit:
+def read_commit(reader: wire.Reader, version: raw.i64) -> DecodedCommit:
     """Decode a request of version 2 or later. Raises `MalformedFrame` or `FrameTooLarge`."""
-    group = reader.name()
-    (generation,) = reader.unpack(INT32)
-    member = reader.name()
+    group, generation, member = reader.name(), reader.int32(), reader.name()
     instance = reader.string() if version >= 7 else None
     if version <= 4:
-        reader.take(8)  # the retention time
-    offsets = []
-    no_tags = b"\0" if reader.flexible else b""
-    success = bytearray()
-    topics_start = reader.position
-    topics = reader.required_count()
+        reader.advance(8)  # the retention time
+    offsets, success = [], []
+    no_error = b"\0\0\0" if reader.flexible else b"\0\0"  # with the empty tagged fields
+    start: raw.i64 = reader.position
+    topics: raw.i64 = reader.required_count()
     for _ in range(topics):
         topic = reader.name()
-        count = reader.required_count()
+        count: raw.i64 = reader.required_count()
         if topics == 1:  # the response repeats the two counts and the name
-            success += reader.data[topics_start : reader.position]
+            success.append(raw.bytes_at(reader.start, start, reader.position - start))
         for _ in range(count):
-            partition, offset = reader.unpack(_OFFSET)
-            epoch = max(-1, reader.unpack(INT32)[0]) if version >= 6 else -1
-            metadata = (reader.string() or "").encode()
+            at: raw.i64 = reader.advance(12)
+            partition, offset = raw.i32_at(reader.start, at), raw.i64_at(reader.start, at + 4)
+            epoch: raw.i64 = max(-1, reader.int32()) if version >= 6 else -1
+            text = reader.string()
             reader.tags()
-            offsets.append(
-                NamedOffset(topic=topic, partition=partition, offset=offset, leader_epoch=epoch, metadata=metadata)
-            )
-            success += INT32.pack(partition) + _NO_ERROR + no_tags
+            offsets.append(NamedOffset(0, "", None, topic, partition, offset, epoch, text.encode() if text else b""))
+            success.append(raw.bytes_at(reader.start, at, 4))
+            success.append(no_error)
         reader.tags()
     reader.tags()
-    success += no_tags + no_tags  # of the topic, and of the response
-    response = bytes(success) if topics == 1 and offsets else b""
-    return group, generation, member, instance, offsets, response
-
-
-read_commit = _wire.read_commit if accelerator.ENABLED else python_read_commit
+    if reader.flexible:
+        success.append(b"\0\0")  # the tagged fields of the topic, and of the response
+    return group, generation, member, instance, offsets, b"".join(success) if topics == 1 and offsets else b""

@@ -3,103 +3,106 @@
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from flyq.host import accelerator
+from flyq.host import raw
 from flyq.model.errors import FrameTooLarge, MalformedFrame
 from flyq.model.limits import MAX_KAFKA_ITEMS, MAX_KAFKA_PARTITIONS
 
 MAX_STRING = 32_767
+_MAX_STRING, _MAX_ITEMS, _MAX_PARTITIONS = MAX_STRING, MAX_KAFKA_ITEMS, MAX_KAFKA_PARTITIONS  # machine integers
 
 INT16 = struct.Struct(">h")
 INT32 = struct.Struct(">i")
-_REQUEST_HEADER = struct.Struct(">4x4sh")
 _TRUNCATED = "the request is truncated"
 _NULL = "a required field is null"
 _ONE_BYTE_VARINTS = [bytes((value,)) for value in range(128)]
 
 
-class PythonReader:
+class Reader:
     """A cursor over one message. Methods raise `MalformedFrame`, or `FrameTooLarge` beyond `MAX_KAFKA_ITEMS`."""
 
-    __slots__ = ("data", "flexible", "items", "position")
-
-    def __init__(self, data: memoryview, flexible: bool, position: int = 0) -> None:
+    def __init__(self, data: memoryview, flexible: bool, position: raw.i64 = 0) -> None:
+        view = memoryview(data)  # keeps `start` valid, even if the caller releases its own view
+        self.start = raw.bytes_of(view)
+        self._view, self._size = view, len(view)
         self.data = data
         self.flexible = flexible
         self.position = position
         self.items = 0
 
+    def advance(self, size: raw.i64) -> raw.i64:
+        """Skip `size` bytes, and return the position of the first, from which they can be read without a check."""
+        position: raw.i64 = self.position
+        if size < 0:
+            raise MalformedFrame(_NULL)
+        if position < 0 or size > self._size - position:
+            raise MalformedFrame(_TRUNCATED)
+        self.position = position + size
+        return position
+
+    def int32(self) -> raw.i64:
+        return raw.i32_at(self.start, self.advance(4))
+
     def request_header(self) -> tuple[bytes, memoryview]:
         """Read a request's header up to its tagged fields. Return the encoded correlation id and the client id."""
-        correlation_id, size = self.unpack(_REQUEST_HEADER)
-        return correlation_id, self.take(max(size, 0))
+        at: raw.i64 = self.advance(10)
+        return raw.bytes_at(self.start, at + 4, 4), self.take(max(raw.i16_at(self.start, at + 8), 0))
 
     def response_header(self) -> bytes:
         """Read a request's whole header, and return the header of its response."""
-        correlation_id = self.request_header()[0]
+        at: raw.i64 = self.advance(10)
+        self.advance(max(raw.i16_at(self.start, at + 8), 0))
         self.tags()
-        return correlation_id + b"\0" * self.flexible
+        correlation_id = raw.bytes_at(self.start, at + 4, 4)
+        return correlation_id + b"\0" if self.flexible else correlation_id
 
     def unpack(self, layout: struct.Struct) -> tuple[Any, ...]:
-        try:
-            values = layout.unpack_from(self.data, self.position)
-        except struct.error:
-            raise MalformedFrame(_TRUNCATED) from None
-        self.position += layout.size
-        return values
+        return layout.unpack_from(self._view, self.advance(layout.size))
 
-    def take(self, size: int) -> memoryview:
+    def take(self, size: raw.i64) -> memoryview:
         """Return the next `size` bytes without copying them."""
-        piece = self.data[self.position : self.position + size]
-        if len(piece) != size:
-            raise MalformedFrame(_TRUNCATED if size >= 0 else _NULL)
-        self.position += size
-        return piece
+        at: raw.i64 = self.advance(size)
+        return self._view[at : at + size]
 
-    def varint(self) -> int:
-        data, position = self.data, self.position
-        try:
-            byte = data[position]
-            value, shift = byte & 127, 7
-            while byte > 127:
-                if shift > 28:
-                    raise MalformedFrame("a varint is longer than 5 bytes")
-                position += 1
-                byte = data[position]
-                value |= (byte & 127) << shift
-                shift += 7
-        except IndexError:
-            raise MalformedFrame(_TRUNCATED) from None
-        self.position = position + 1
+    def varint(self) -> raw.i64:
+        byte: raw.i64 = self.start[self.advance(1)]
+        value: raw.i64 = byte & 127
+        shift: raw.i64 = 7
+        while byte > 127:
+            if shift > 28:
+                raise MalformedFrame("a varint is longer than 5 bytes")
+            byte = self.start[self.advance(1)]
+            value |= (byte & 127) << shift
+            shift += 7
         return value
 
-    def length(self) -> int:
+    def length(self) -> raw.i64:
         """Return the length of a bytes field; negative for null."""
-        size: int = self.varint() - 1 if self.flexible else self.unpack(INT32)[0]
-        return size
+        return self.varint() - 1 if self.flexible else self.int32()
 
-    def count(self) -> int:
+    def count(self) -> raw.i64:
         """Return the length of an array; negative for null."""
-        count: int = self.varint() - 1 if self.flexible else self.unpack(INT32)[0]
+        count: raw.i64 = self.length()
         if count > 0:
             self._add_items(count)
         return count
 
-    def required_count(self) -> int:
+    def required_count(self) -> raw.i64:
         """Return the length of an array that cannot be null."""
-        if (count := self.count()) < 0:
+        count: raw.i64 = self.count()
+        if count < 0:
             raise MalformedFrame(_NULL)
         return count
 
     def string(self) -> str | None:
-        size = self.varint() - 1 if self.flexible else self.unpack(INT16)[0]
+        size: raw.i64 = self.varint() - 1 if self.flexible else raw.i16_at(self.start, self.advance(2))
         if size < 0:
             return None
-        if size > MAX_STRING:
+        if size > _MAX_STRING:
             raise MalformedFrame(f"a string can have at most {MAX_STRING} bytes, not {size}")
         try:
-            return str(self.take(size), "utf-8")
+            return raw.text_at(self.start, self.advance(size), size)
         except UnicodeDecodeError:
             raise MalformedFrame("a string is not valid UTF-8") from None
 
@@ -111,29 +114,26 @@ class PythonReader:
 
     def tags(self) -> dict[int, memoryview] | None:
         """Read the tagged fields that end a structure, if there are any."""
-        if not self.flexible or not (count := self.varint()):
+        count: raw.i64 = self.varint() if self.flexible else 0
+        if not count:
             return None
         self._add_items(count)
-        return {self.varint(): self.take(self.varint()) for _ in range(count)}
+        fields = {}
+        for _ in range(count):
+            tag = self.varint()
+            fields[tag] = self.take(self.varint())
+        return fields
 
-    def _add_items(self, count: int) -> None:
+    def _add_items(self, count: raw.i64) -> None:
         self.items += count
-        if self.items > MAX_KAFKA_ITEMS:
+        if self.items > _MAX_ITEMS:
             raise FrameTooLarge(f"a request can have at most {MAX_KAFKA_ITEMS} array items")
 
 
-if TYPE_CHECKING or not accelerator.ENABLED:
-    Reader = PythonReader
-else:
-    from flyq.kafka import _wire
-
-    Reader = _wire.Reader
-
-
-def partition_count(reader: Reader) -> int:
+def partition_count(reader: Reader) -> raw.i64:
     """Read the length of a topic's partition array."""
-    count = reader.required_count()
-    if reader.items > MAX_KAFKA_PARTITIONS:
+    count: raw.i64 = reader.required_count()
+    if reader.items > _MAX_PARTITIONS:
         raise FrameTooLarge(f"a request can name at most {MAX_KAFKA_PARTITIONS} topics and partitions")
     return count
 

@@ -56,6 +56,12 @@ _READ_SIZE = 64 * KIB
 """How much the decoder reads from the stream at once; it seeks back over the unused part. With cbor2's default of
 4 KiB, decoding a batch of 1,000 values of 1 KiB takes a sixth longer."""
 
+_idle_decoders: list[CBORDecoder] = []
+"""Decoders that have read a whole input without an error. Creating one costs half as much as decoding a request."""
+_MAX_REUSE_BYTES = 4 * KIB
+"""An idle decoder keeps its last input alive."""
+_DECODING_ERRORS = (CBORError, ValueError, TypeError, OverflowError)
+
 _LENGTH_BYTES = {24: 1, 25: 2, 26: 4, 27: 8}
 """The size of the length that follows an item's first byte, by that byte's additional information."""
 
@@ -96,10 +102,21 @@ def encode_pieces(value: Any) -> Iterator[bytes]:
 
 def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DEPTH, immutable: bool = False) -> Any:
     """Decode exactly one CBOR item, with tuples for arrays if `immutable`. Raises `MalformedCbor`."""
-    stream = io.BytesIO(data)
-    value = decode_next(stream, max_depth=max_depth, immutable=immutable)
-    if stream.tell() != len(data):
-        raise _trailing_bytes(len(data) - stream.tell())
+    stream, size = io.BytesIO(data), len(data)
+    is_reusable = size <= _MAX_REUSE_BYTES and max_depth == MAX_CBOR_DEPTH
+    try:
+        decoder = _idle_decoders.pop() if is_reusable else _new_decoder(stream, max_depth)
+    except IndexError:  # all are in use
+        decoder = _new_decoder(stream, max_depth)
+    decoder.fp = stream
+    try:
+        value = decoder.decode(immutable=immutable)
+    except _DECODING_ERRORS as error:
+        raise _malformed(error) from None
+    if stream.tell() != size:
+        raise _trailing_bytes(size - stream.tell())
+    if is_reusable:
+        _idle_decoders.append(decoder)
     return value
 
 
@@ -143,7 +160,19 @@ def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) 
     `RecursionError` and `MemoryError` propagate unchanged. Depth is limited and allocations are bounded by the input's
     size, so these errors indicate a problem in this process, not malformed data.
     """
-    decoder = CBORDecoder(
+    decoder = _new_decoder(stream, max_depth)
+    try:
+        return decoder.decode(immutable=immutable)
+    except _DECODING_ERRORS as error:
+        raise _malformed(error) from None
+
+
+def _malformed(error: Exception) -> MalformedCbor:
+    return error if isinstance(error, MalformedCbor) else MalformedCbor(f"not a strict CBOR item: {error}")
+
+
+def _new_decoder(stream: io.BytesIO, max_depth: int) -> CBORDecoder:
+    return CBORDecoder(
         stream,
         read_size=_READ_SIZE,
         tag_hook=_refuse_tag,
@@ -153,12 +182,6 @@ def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) 
         allow_duplicate_keys=False,
         strict_hashable_types=True,
     )
-    try:
-        return decoder.decode(immutable=immutable)
-    except MalformedCbor:
-        raise
-    except (CBORError, ValueError, TypeError, OverflowError) as error:
-        raise MalformedCbor(f"not a strict CBOR item: {error}") from None
 
 
 def array_length(data: bytes | bytearray | memoryview, position: int) -> int | None:

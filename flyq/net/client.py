@@ -44,8 +44,8 @@ from flyq.net.refusals import (
 )
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_error, decode_response, encode_message, error_of
-from flyq.protocol.frame import Kind
-from flyq.protocol.splitting import Frame, ResponseAssembler
+from flyq.protocol.frame import Frame, Kind
+from flyq.protocol.splitting import ResponseAssembler
 from flyq.protocol.throttling import NO_THROTTLING, Throttling
 from flyq.security.tls.port_tls import trusted_file
 from flyq.version import __version__

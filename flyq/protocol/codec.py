@@ -10,11 +10,10 @@ from typing import NoReturn, TypeVar
 import msgspec
 
 from flyq.host.filesystem import Buffer
-from flyq.model.cbor import is_simple_value
+from flyq.model import cbor
 from flyq.model.errors import FlyqError, InvalidRequest, MalformedCbor, error_from_code
 from flyq.model.messages.core import ErrorResponse, Message
 from flyq.protocol.throttling import Throttling, read_throttling
-from flyq.records import plain_cbor
 
 M = TypeVar("M", bound=Message)
 
@@ -24,11 +23,11 @@ def encode_message(message: Message, throttling: Throttling | None = None) -> by
     fields = msgspec.to_builtins(message, builtin_types=(bytes,), enc_hook=_refuse)
     if throttling is not None:
         fields.update(item for item in throttling._asdict().items() if item[1])
-    return plain_cbor.encode(fields)
+    return cbor.encode(fields)
 
 
 def _refuse(value: object) -> NoReturn:
-    if is_simple_value(value):  # a field of any type received it, and the message is being forwarded
+    if cbor.is_simple_value(value):  # a field of any type received it, and the message is being forwarded
         raise InvalidRequest(f"a message cannot contain {value!r}")
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
@@ -36,7 +35,7 @@ def _refuse(value: object) -> NoReturn:
 def decode_message(kind: type[M], data: Buffer) -> M:
     """Decode a message. Raises `InvalidRequest`, which names the invalid field."""
     try:
-        return msgspec.convert(plain_cbor.decode(data), kind, builtin_types=(bytes,))
+        return msgspec.convert(cbor.decode(data), kind, builtin_types=(bytes,))
     except (MalformedCbor, msgspec.ValidationError) as error:
         raise _invalid(kind, error) from None
 
@@ -44,7 +43,7 @@ def decode_message(kind: type[M], data: Buffer) -> M:
 def decode_response(kind: type[M], data: Buffer) -> tuple[M, Throttling]:
     """Like `decode_message`, but also return the response's throttling fields."""
     try:
-        fields = plain_cbor.decode(data)
+        fields = cbor.decode(data)
         return msgspec.convert(fields, kind, builtin_types=(bytes,)), read_throttling(fields)
     except (MalformedCbor, msgspec.ValidationError) as error:
         raise _invalid(kind, error) from None

@@ -22,13 +22,9 @@ import struct
 import msgspec
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.host.filesystem import Buffer
-from flyq.model.errors import FrameTooLarge, MalformedFrame, UnsupportedVersion
-
 FRAME = struct.Struct(">2sBBHHHIIII")
 FRAME_SIZE = FRAME.size
 assert FRAME_SIZE == 26
-_CRC_AT = FRAME_SIZE - 4
 _HEAD = struct.Struct(FRAME.format[:-1])
 _CRC = struct.Struct(">I")
 
@@ -67,6 +63,15 @@ class FrameHeader(msgspec.Struct, frozen=True, gc=False):
         return self.metadata_size + self.payload_size
 
 
+class Frame(msgspec.Struct, frozen=True, gc=False):
+    """A complete frame. The receiver owns both views. A broker must return `cost` bytes to its budget when done."""
+
+    header: FrameHeader
+    metadata: memoryview
+    payload: memoryview
+    cost: int
+
+
 def pack_frame(
     kind: int, api_key: int, api_version: int, correlation_id: int, metadata: bytes, payload_size: int = 0
 ) -> bytes:
@@ -74,34 +79,3 @@ def pack_frame(
     head = _HEAD.pack(MAGIC, FRAME_VERSION, kind, api_key, api_version, 0, correlation_id, len(metadata), payload_size)
     # the CRC of one part continues in the next: crc32c(b, crc32c(a)) == crc32c(a + b)
     return head + _CRC.pack(crc32c(metadata, crc32c(head))) + metadata
-
-
-def parse_frame_header(data: Buffer, max_metadata: int, max_payload: int, position: int = 0) -> FrameHeader:
-    """Parse and validate the header at `position`, before the caller allocates memory for the frame.
-
-    Raises `MalformedFrame`, `UnsupportedVersion` or `FrameTooLarge`.
-    """
-    magic, version, kind, api_key, api_version, flags, correlation, metadata, payload, crc = FRAME.unpack_from(
-        data, position
-    )
-    if magic != MAGIC:
-        raise MalformedFrame(f"a frame must start with {MAGIC!r}, not {bytes(magic)!r}")
-    if version != FRAME_VERSION:
-        raise UnsupportedVersion(f"unsupported frame version {version}; expected {FRAME_VERSION}")
-    if not 1 <= kind <= 4:
-        raise MalformedFrame(f"unknown frame kind {kind}")
-    if flags:
-        raise MalformedFrame(f"unknown frame flags {flags:#06x}")
-    if metadata > max_metadata:
-        raise FrameTooLarge(f"frame metadata can have at most {max_metadata} bytes, not {metadata}")
-    if payload > max_payload:
-        raise FrameTooLarge(f"a frame payload can have at most {max_payload} bytes, not {payload}")
-    return FrameHeader(kind, api_key, api_version, correlation, metadata, payload, crc)
-
-
-def check_frame_crc(data: Buffer, header: FrameHeader, position: int = 0) -> None:
-    """Raise `MalformedFrame` if the header at `position` and the metadata after it fail the checksum."""
-    view = memoryview(data)
-    crc = crc32c(view[position : position + _CRC_AT])
-    if crc32c(view[position + FRAME_SIZE : position + FRAME_SIZE + header.metadata_size], crc) != header.crc:
-        raise MalformedFrame("frame checksum mismatch")

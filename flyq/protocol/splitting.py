@@ -8,58 +8,16 @@ A client uses `ResponseAssembler`. A broker must limit the memory of all its con
 
 from __future__ import annotations
 
-import msgspec
-
-from flyq.host import accelerator, buffers
+from flyq.host import buffers
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB
-from flyq.protocol.frame import FRAME_SIZE, FrameHeader, check_frame_crc, parse_frame_header
-
-if accelerator.ENABLED:
-    from flyq.protocol import _assembler
+from flyq.protocol.frame import Frame, FrameHeader
+from flyq.protocol.frame_parser import split_frames, whole_frame
 
 RECEIVE_BUFFER = 256 * KIB
 """The size of the shared buffer for small frames, which also limits one socket read into that buffer."""
 _DIRECT_READ_BYTES = 16 * KIB
 """A frame with at least this many bytes still to come is read into its own buffer. For fewer, copying is cheaper."""
-
-
-class Frame(msgspec.Struct, frozen=True, gc=False):
-    """A complete frame. The receiver owns both views. A broker must return `cost` bytes to its budget when done."""
-
-    header: FrameHeader
-    metadata: memoryview
-    payload: memoryview
-    cost: int
-
-
-def split_frames(
-    shared: memoryview, end: int, max_metadata: int, max_payload: int, frames: list[Frame]
-) -> tuple[int, FrameHeader | None]:
-    """Append the complete frames in the first `end` bytes of the shared buffer to `frames`.
-
-    Returns the position of the remainder, and its header if that is complete. Raises the errors of `parse_frame_header`
-    and `check_frame_crc`; the caller must then close the connection.
-    """
-    position = 0
-    if accelerator.ENABLED:
-        position = _assembler.cut(shared, end, max_metadata, max_payload, frames, Frame, FrameHeader)
-    while end - position >= FRAME_SIZE:
-        header = parse_frame_header(shared, max_metadata, max_payload, position)
-        size = header.size
-        if position + size > end:
-            return position, header
-        # The next read overwrites the shared buffer, so the frame gets its own copy.
-        frames.append(whole_frame(header, memoryview(bytearray(shared[position : position + size]))))
-        position += size
-    return position, None
-
-
-def whole_frame(header: FrameHeader, view: memoryview) -> Frame:
-    """Return the frame that fills `view`. Raises `MalformedFrame`."""
-    check_frame_crc(view, header)
-    body = FRAME_SIZE + header.metadata_size
-    return Frame(header, view[FRAME_SIZE:body], view[body:], len(view))
 
 
 def needs_own_buffer(size: int, received: int, shared: memoryview) -> bool:

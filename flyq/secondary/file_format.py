@@ -12,8 +12,7 @@
 
 Sizes in parentheses are in bytes, and all integers are big-endian. A term is an indexed value of the record field that
 the index covers. An entry is a term with offsets; a term with many offsets has several entries. The marks (short hashes
-of the terms) usually rule out a term, or locate it in its block, without reading the block. Blocks are columnar, so
-that one can be built in a few C calls.
+of the terms) usually rule out a term, or locate it in its block, without reading the block.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from itertools import accumulate, pairwise, repeat, starmap
-from operator import add, sub
+from operator import add
 from typing import NamedTuple, TypeAlias
 
 from fastcrc.crc16 import xmodem as crc16
@@ -150,12 +149,6 @@ def decode_footer(tail: memoryview, file_size: int) -> Footer | None:
 def encode_marks(terms: Sequence[bytes]) -> bytes:
     """Return the concatenated CRC-16 of each term."""
     return struct.pack(f">{len(terms)}H", *map(crc16, terms))
-
-
-def encode_block(terms: Sequence[bytes], counts: bytes, offsets: Sequence[int], base: int) -> bytes:
-    """Encode a block. `offsets` has the offsets of all entries in order, and `counts` says how many each has."""
-    head = _COUNT.pack(len(terms)) + bytes(map(len, terms)) + counts
-    return with_checksum(head + b"".join(terms) + struct.pack(f">{len(offsets)}I", *map(sub, offsets, repeat(base))))
 
 
 def with_checksum(body: bytes) -> bytes:

@@ -7,9 +7,8 @@ One thread adds terms while others search. Every thread must hold the lock of th
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_left
-from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, islice
+from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import TypeAlias
 
 from flyq.model.limits import MIB
@@ -27,8 +26,6 @@ MAX_PART_BYTES = 32 * MIB
 MAX_PREFIX_OFFSETS = 256 * 1024
 """A prefix lookup that matches more offsets than this scans the log instead of using the index."""
 SORT_RUN_TERMS = 4_096
-_BOUNDARY_INTERVAL = 512
-_BOUNDARIES_PER_CHUNK = SORT_RUN_TERMS // _BOUNDARY_INTERVAL
 
 
 class MemoryPart:
@@ -107,27 +104,6 @@ class MemoryPart:
         terms, offsets = iter(self._offsets_by_term), iter(self._offsets_by_term.values())
         while run := tuple(islice(terms, SORT_RUN_TERMS)):
             yield run, tuple(islice(offsets, len(run)))
-
-    def chunks(self, pace: Callable[[int], None]) -> Iterator[Postings]:
-        """Yield the postings (terms with their offsets) in term order, in chunks.
-
-        One large sort would hold the GIL for too long, so the terms are sorted in runs of a few thousand, and the
-        throttling callback `pace` is called after each run. Terms sampled from the runs then serve as chunk boundaries.
-        Each chunk contains the terms of all runs that lie between two consecutive boundaries.
-        """
-        terms, runs, bounds = iter(self._offsets_by_term), [], []
-        while run := sorted(islice(terms, SORT_RUN_TERMS)):
-            runs.append(run)
-            bounds += run[_BOUNDARY_INTERVAL::_BOUNDARY_INTERVAL]
-            pace(0)  # 0 bytes of I/O
-        bounds.sort()
-        starts = [0] * len(runs)
-        for bound in [*bounds[_BOUNDARIES_PER_CHUNK - 1 :: _BOUNDARIES_PER_CHUNK], None]:
-            ends = [len(run) if bound is None else bisect_left(run, bound) for run in runs]
-            chunk = sorted(chain.from_iterable(run[a:b] for run, a, b in zip(runs, starts, ends, strict=True)))
-            starts = ends
-            if chunk:
-                yield Postings(chunk, list(map(self._offsets_by_term.__getitem__, chunk)))
 
 
 def _as_sequence(term_offsets: Offsets) -> Sequence[int]:

@@ -6,12 +6,9 @@ holds at most half of the run's bytes, so each byte is rewritten about log2(size
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
-from operator import itemgetter
+from collections.abc import Iterable, Sequence
 
 from flyq.model.limits import MIB
-from flyq.secondary.file_format import Offsets, Postings
 from flyq.secondary.file_writer import PartSummary
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import MAX_SPAN
@@ -53,39 +50,6 @@ def merged_summary(field: str, files: Sequence[IndexFile]) -> PartSummary:
         sum(footer.terms for footer in footers),
         sum(footer.failures for footer in footers),
     )
-
-
-def merged_postings(files: Sequence[IndexFile]) -> Iterator[Postings]:
-    """Yield the merged postings (indexed terms, each with the offsets of its records) in term order.
-
-    Only one block per file is kept in memory. Raises `IndexDamaged`.
-    """
-    sources = [file.chunks() for file in files]
-    current_chunks = [next(source, None) for source in sources]
-    while remaining := [chunk for chunk in current_chunks if chunk is not None]:
-        bound = min(chunk.terms[-1] for chunk in remaining)
-        pairs: list[tuple[bytes, Offsets]] = []
-        for number, chunk in enumerate(current_chunks):
-            if chunk is not None:
-                end = bisect_right(chunk.terms, bound)
-                pairs += zip(chunk.terms[:end], chunk.offsets[:end], strict=True)
-                more = end < len(chunk.terms)
-                current_chunks[number] = (
-                    Postings(chunk.terms[end:], chunk.offsets[end:]) if more else next(sources[number], None)
-                )
-        pairs.sort(key=itemgetter(0))  # stable, so each term's offsets stay in file order
-        yield _combine_equal_terms(pairs)
-
-
-def _combine_equal_terms(pairs: Sequence[tuple[bytes, Offsets]]) -> Postings:
-    """Combine the offsets of equal terms."""
-    found = dict(pairs)
-    if len(found) < len(pairs):
-        offsets: dict[bytes, list[int]] = {term: [] for term in found}
-        for term, term_offsets in pairs:
-            offsets[term].extend((term_offsets,) if isinstance(term_offsets, int) else term_offsets)
-        return Postings(list(offsets), list(offsets.values()))
-    return Postings(list(found), list(found.values()))
 
 
 def files_to_merge(sizes: Sequence[int]) -> tuple[int, int] | None:

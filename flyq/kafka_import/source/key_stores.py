@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from flyq.kafka.wire import PythonReader
+from flyq.kafka.wire import Reader
 from flyq.model.errors import ConfigError, MalformedFrame
 
 _PEM_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]{1,40})-----((?>[^-]|-(?!-))*+)-----END \1-----")
@@ -97,7 +97,7 @@ def _pem(data: bytes, key_password: str | None) -> Store:
 
 def _jks(data: bytes, key_password: str | None) -> Store:
     """Only keys are encrypted. The store's password protects a final digest, whose check is optional in Java too."""
-    reader = PythonReader(memoryview(data), False, len(_JKS_START))
+    reader = Reader(memoryview(data), False, len(_JKS_START))
 
     def field(length: struct.Struct) -> bytes:
         return bytes(reader.take(reader.unpack(length)[0]))

@@ -17,6 +17,7 @@ from flyq.metadata.commands.group_commands import GroupCommand
 from flyq.metadata.commands.remote_commands import RemoteCommand
 from flyq.metadata.commands.security_commands import SecurityCommand
 from flyq.metadata.commands.transaction_commands import ChangeTransactions
+from flyq.model import cbor
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import (
     MAX_BROKERS,
@@ -29,7 +30,6 @@ from flyq.model.limits import (
 from flyq.model.messages.managed import ManagedKeys
 from flyq.model.slow_broker import Cause
 from flyq.model.standby import StandbyMarker
-from flyq.records import plain_cbor
 
 MAX_BROKER_ID = 2**31 - 1
 MAX_PRODUCER_EPOCH = 32_767
@@ -438,7 +438,7 @@ class _CommandWrapper(msgspec.Struct, frozen=True):
 
 def encode_command(command: Command) -> bytes:
     """Encode a command. Raises `InvalidRequest` if it exceeds `MAX_COMMAND_BYTES`."""
-    data = plain_cbor.encode(msgspec.to_builtins(command, builtin_types=(bytes,)))
+    data = cbor.encode(msgspec.to_builtins(command, builtin_types=(bytes,)))
     if len(data) > MAX_COMMAND_BYTES:
         raise InvalidRequest(f"the command has {len(data)} bytes; at most {MAX_COMMAND_BYTES} are allowed")
     return data
@@ -448,7 +448,7 @@ def decode_command(data: bytes) -> Command:
     """Decode a command. Raises `MalformedCbor` or `InvalidRequest`."""
     if len(data) > MAX_COMMAND_BYTES:
         raise InvalidRequest(f"the command has {len(data)} bytes; at most {MAX_COMMAND_BYTES} are allowed")
-    value = plain_cbor.decode(data)
+    value = cbor.decode(data)
     try:
         return msgspec.convert({"command": value}, _CommandWrapper).command
     except msgspec.ValidationError as error:

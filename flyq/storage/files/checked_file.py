@@ -14,8 +14,8 @@ from typing import Any
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import FileSystem, write_durably
+from flyq.model.cbor import decode, encode
 from flyq.model.errors import CorruptState, MalformedCbor
-from flyq.records.plain_cbor import decode, encode
 
 _HEADER = struct.Struct(">4sIII")
 VERSION = 1

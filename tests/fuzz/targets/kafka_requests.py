@@ -16,7 +16,7 @@ from flyq.kafka.broker import KafkaBroker, KafkaSettings
 from flyq.kafka.codec import decode, encode
 from flyq.kafka.framing import KafkaAssembler
 from flyq.kafka.oversized import OversizedRequest
-from flyq.kafka.produce_request import python_read_produce
+from flyq.kafka.produce_request import read_produce
 from flyq.kafka.session import Call, Session
 from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceTopic
 from flyq.kafka.wire import Reader
@@ -68,7 +68,7 @@ def _oversized(data: bytes) -> None:
     def partitions(request: bytes) -> list[tuple[str, int]]:
         reader = Reader(memoryview(request), flexible)
         reader.response_header()
-        return [(name, batch[0]) for name, _, batches in python_read_produce(reader)[3] for batch in batches]
+        return [(name, batch[0]) for name, _, batches in read_produce(reader)[3] for batch in batches]
 
     parts = OversizedRequest(len(data), True, flexible, 100, 400).feed(memoryview(data))
     assert parts and [each for part in parts for each in partitions(bytes(part))] == partitions(data)

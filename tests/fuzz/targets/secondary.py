@@ -9,15 +9,16 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.index_fields import parse_index_field
 from flyq.records.formats.body import Columns
-from flyq.secondary.blocks import encode_blocks
+from flyq.secondary.blocks import blocks_of_part
 from flyq.secondary.fields import Extractor
-from flyq.secondary.file_format import FOOTER_SIZE, ROW, Block, Postings, decode_footer, encode_block
+from flyq.secondary.file_format import FOOTER_SIZE, ROW, Block, Postings, decode_footer
 from flyq.secondary.file_writer import PartSummary, write_index
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import IndexDamaged
 from flyq.storage.files.file_cache import FileCache
 from tests.fuzz.target import CBOR, JSON, Target, seal_end
 from tests.fuzz.targets.memory_file import MemoryFile, written
+from tests.support.storage.index_files import encode_block, part_of
 
 
 def _index_files() -> list[bytes]:
@@ -30,7 +31,9 @@ def _index_files() -> list[bytes]:
 
 
 def _index_file_of(postings: Postings, span: PartSummary) -> bytes:
-    blocks = encode_blocks([postings], span.base)
+    found = [[each] if isinstance(each, int) else each for each in postings.offsets]
+    batches = sorted((offset, [term]) for term, each in zip(postings.terms, found, strict=True) for offset in each)
+    blocks = blocks_of_part(part_of(batches, span.base, span.next_offset), lambda _: None)
     return written(lambda fs: write_index(fs, "d/i", span, blocks, lambda _: None, wall_ms=1, elapsed_ms=lambda: 2))
 
 

@@ -15,7 +15,8 @@ from flyq.model.limits import MAX_METADATA, MAX_METADATA_UNAUTHENTICATED, MAX_PA
 from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_error, decode_message, encode_message
-from flyq.protocol.frame import FRAME, FRAME_SIZE, Kind, pack_frame, parse_frame_header
+from flyq.protocol.frame import FRAME, FRAME_SIZE, Kind, pack_frame
+from flyq.protocol.frame_parser import parse_frame_header
 from flyq.records.builder import build_batch, hole_batch
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc, parse_header
 from flyq.records.message import Message

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import struct
+from collections.abc import Sequence
+
 from flyq.secondary.blocks import blocks_of_part
+from flyq.secondary.file_format import with_checksum
 from flyq.secondary.file_writer import PartSummary, write_index
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MemoryPart
@@ -10,6 +14,12 @@ from flyq.storage.files.file_cache import FileCache
 from tests.support.storage.sim_filesystem import SimFileSystem
 
 PATH = "/x/part.lookup"
+
+
+def encode_block(terms: Sequence[bytes], counts: bytes, offsets: Sequence[int], base: int) -> bytes:
+    """Encode a block independently of FlyQ. `counts` says how many of the `offsets` each term has."""
+    head = struct.pack(">H", len(terms)) + bytes(map(len, terms)) + counts
+    return with_checksum(head + b"".join(terms) + b"".join(struct.pack(">I", offset - base) for offset in offsets))
 
 
 def written(part: MemoryPart, fs: SimFileSystem | None = None) -> tuple[SimFileSystem, IndexFile]:

@@ -10,7 +10,8 @@ import pytest
 
 from flyq.model.messages import core as m
 from flyq.protocol.codec import encode_message
-from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
+from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame
+from flyq.protocol.frame_parser import parse_frame_header
 
 UPGRADE = b"GET /v1/binary HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: flyq/1\r\n\r\n"
 PLAIN = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"

@@ -14,7 +14,8 @@ from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol.apis import API_VERSIONS, METADATA
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
+from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame
+from flyq.protocol.frame_parser import parse_frame_header
 from tests.support.waiting import until
 
 UPGRADE = b"GET /v1/binary HTTP/1.1\r\nHost: broker-1.example:9\r\nConnection: Upgrade\r\nUpgrade: flyq/1\r\n\r\n"

@@ -165,6 +165,7 @@ def test_running_out_of_memory_does_not_reject_a_command(monkeypatch: pytest.Mon
 
     monkeypatch.setattr(accelerator, "ENABLED", False)
     monkeypatch.setattr(cbor, "CBORDecoder", Starved)
+    monkeypatch.setattr(cbor, "_idle_decoders", [])
     with pytest.raises(MemoryError):
         MetadataMachine("cluster-1").apply(1, encode_command(COMMANDS[0]))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 from typing import Any
 
@@ -12,6 +13,7 @@ from hypothesis import strategies as st
 
 from flyq.model.cbor import KNOWN_TAGS, decode, decode_next, encode
 from flyq.model.errors import MalformedCbor
+from flyq.model.limits import MAX_CBOR_DEPTH
 
 plain = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | st.floats(allow_nan=False) | st.binary() | st.text(),
@@ -123,3 +125,16 @@ def test_a_local_resource_error_is_not_a_decode_error(lack: type[Exception]) -> 
 
     with pytest.raises(lack):
         decode_next(Starved(b"\x01"), max_depth=1)
+
+
+@pytest.mark.parametrize("earlier", [b"\x82\x01\x02", b"\x01\x02\x03", b"\x82\x81\x81", b"\xd8\x1c\x80", b"\x63a"])
+def test_an_input_does_not_affect_the_next_one(earlier: bytes) -> None:
+    deepest = b"\x81" * MAX_CBOR_DEPTH + b"\x07"
+    with contextlib.suppress(MalformedCbor):
+        decode(earlier, immutable=True)
+    assert decode(deepest) == cbor2.loads(deepest)
+    with pytest.raises(MalformedCbor):
+        decode(deepest, max_depth=MAX_CBOR_DEPTH - 1)
+    assert decode(b"\x81" + deepest, max_depth=MAX_CBOR_DEPTH + 1) == cbor2.loads(b"\x81" + deepest)
+    with pytest.raises(MalformedCbor):
+        decode(b"\x81" + deepest)

@@ -22,7 +22,8 @@ from flyq.model.messages.core import ApiVersionsResponse, MetadataRequest, Metad
 from flyq.net.client import ClientConnection, Response
 from flyq.protocol import apis
 from flyq.protocol.codec import encode_error, encode_message
-from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
+from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame
+from flyq.protocol.frame_parser import parse_frame_header
 from tests.support.network.closed_port import CLOSED_ADDRESS, CLOSED_PORT
 
 HELLO = encode_message(ApiVersionsResponse(apis.api_ranges(), "1", "c", 1, 1, 1))

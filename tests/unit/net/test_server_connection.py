@@ -36,7 +36,8 @@ from flyq.net.registry import SAMPLE_INTERVAL, ConnectionRegistry
 from flyq.net.server import ServerConnection
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_error, encode_message
-from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
+from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame
+from flyq.protocol.frame_parser import parse_frame_header
 from flyq.protocol.request import Reply, Request, Stages
 from tests.support.brokers.frame_server import frame_server
 from tests.support.waiting import soon

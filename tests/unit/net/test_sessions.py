@@ -16,7 +16,8 @@ from flyq.net.registry import ConnectionRegistry
 from flyq.net.server import ServerConnection
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_error, encode_message
-from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
+from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame
+from flyq.protocol.frame_parser import parse_frame_header
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.security.authn.logins import RENEWAL_GRACE_MS
 from tests.support.security.logins import TOKEN_MS, LoginRig, bearer_message

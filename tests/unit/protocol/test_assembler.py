@@ -12,8 +12,11 @@ from hypothesis import strategies as st
 from flyq.model.errors import FlyqError, FrameTooLarge, MalformedFrame, UnsupportedVersion
 from flyq.model.limits import KIB, MIB
 from flyq.protocol.assembler import RECEIVE_BUFFER, ByteBudget, FrameAssembler
-from flyq.protocol.frame import FRAME, FRAME_SIZE, Kind, pack_frame
+from flyq.protocol.frame import FRAME, FRAME_SIZE, Kind, crc32c, pack_frame
+from flyq.protocol.frame_parser import parse_frame_header, split_frames
 from flyq.protocol.splitting import ResponseAssembler
+from tests.fuzz.targets.request_parts import split_native
+from tests.support.mutations import mutations
 
 SIZES = st.sampled_from([0, 1, 25, 26, 1000, 20 * KIB, 300 * KIB])
 
@@ -92,6 +95,23 @@ def test_a_bad_header_is_refused_before_its_body(field: int, value: object, erro
     assembler.get_buffer()[:FRAME_SIZE] = FRAME.pack(*fields)
     with pytest.raises(error):
         assembler.received(FRAME_SIZE)
+
+
+@pytest.mark.parametrize(("max_metadata", "max_payload"), [(4, 3), (3, 3), (4, 2)])
+def test_damaged_frames_are_read_as_the_layout_says(max_metadata: int, max_payload: int) -> None:
+    for data in mutations(pack_frame(1, 40_000, 2, 2**32 - 1, b"meta", 3) + b"abc" + pack_frame(4, 0, 0, 0, b"")):
+        split_native(bytes(data), max_metadata, max_payload)
+        data[22:26] = crc32c(data[:22] + data[26:30]).to_bytes(4, "big")
+        split_native(bytes(data), max_metadata, max_payload)
+
+
+@pytest.mark.parametrize("position", [-1, 1])
+def test_nothing_outside_the_buffer_is_read(position: int) -> None:
+    frame = frame_bytes(b"", b"")
+    with pytest.raises(MalformedFrame, match="truncated"):
+        parse_frame_header(frame, 0, 0, position)
+    with pytest.raises(ValueError, match="outside"):
+        split_frames(memoryview(frame), position * (FRAME_SIZE + 1), 0, 0, [])
 
 
 def test_a_large_frame_waits_for_the_budget_and_goes_on() -> None:

@@ -11,9 +11,9 @@ from flyq.host.bulk_writes import MAX_SLICE_BYTES, MIN_SLICE_BYTES, SliceSize
 from flyq.host.filesystem import write_durably, write_new
 from flyq.model.limits import GIB, KIB, MIB
 from flyq.records.builder import encode_batch
-from flyq.secondary.blocks import encode_blocks
-from flyq.secondary.file_format import Postings
+from flyq.secondary.blocks import blocks_of_part
 from flyq.secondary.file_writer import PartSummary, write_index
+from tests.support.storage.index_files import part_of
 from tests.support.storage.journaled_logs import PARTITIONS, JournaledLogs
 from tests.support.storage.sim_filesystem import SimFileSystem
 from tests.unit.storage.log_helpers import NOW, put
@@ -61,9 +61,9 @@ def compact(broker, log):
 
 
 def index(broker, log):
-    postings = Postings([b"%9d" % number for number in range(9000)], list(range(9000)))
+    part = part_of([(number, [b"%9d" % number]) for number in range(9000)], 0, 9000)
     summary = PartSummary("field", 0, 9000, 1, 9000, 9000, 0)
-    write_index(broker.fs, "/data/index", summary, encode_blocks([postings], 0), id, wall_ms=NOW, elapsed_ms=int)
+    write_index(broker.fs, "/data/index", summary, blocks_of_part(part, id), id, wall_ms=NOW, elapsed_ms=int)
 
 
 def set_aside(broker, log):

@@ -1,0 +1,2 @@
+from flyq.host cimport raw
+from flyq.kafka cimport wire

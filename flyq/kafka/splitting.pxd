@@ -1,0 +1,1 @@
+from flyq.host cimport raw

@@ -1,6 +1,0 @@
-from collections.abc import Iterable, Iterator
-
-from flyq.secondary.file_format import Offsets
-
-def sorted_bodies(terms: tuple[bytes, ...], offsets: tuple[Offsets, ...], base: int) -> Iterator[bytes]: ...
-def merge(sources: Iterable[tuple[Iterable[bytes], int]]) -> Iterator[tuple[bytes, bytes, bytes]]: ...
