@@ -103,6 +103,7 @@ newest-wheel:
 	$(MAKE) compiled-wheel PYTHON=newest
 
 ACCELERATED := tests/unit/client tests/unit/records tests/unit/protocol tests/integration/client tests/integration/sync \
+	tests/unit/storage/compaction tests/unit/kafka tests/unit/broker/services/test_converter.py tests/fuzz/test_fuzz.py \
 	tests/integration/reads/test_mixed_formats.py tests/integration/kafka/test_data.py \
 	tests/conformance/handlers/test_series.py tests/conformance/handlers/test_unconfirmed.py
 test-pure: $(VENV)/.installed-test

@@ -17,11 +17,11 @@ from flyq.groups.offset_records import decode_offset_record
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.group_image import OffsetEntry
 from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET
-from flyq.records.formats import kafka_body
 from flyq.records.formats.body import Columns
 from flyq.records.formats.compression import NONE
 from flyq.records.header import HOLE, MAGIC_KAFKA, BatchHeader
 from flyq.records.reader import decode_columns
+from flyq.records.rewriting.conversion import encode_kafka_body
 from flyq.records.rewriting.rewrite import with_body
 
 _KEY_VERSION = 1
@@ -43,7 +43,7 @@ def kafka_batch(batch: Buffer, header: BatchHeader, topic_name: Callable[[int], 
     else:
         target = target._replace(base_offset=header.last_offset, last_offset_delta=0, record_count=1)
         columns = Columns(None, [_PLACEHOLDER_KEY], [None], None, None)
-    return with_body(target, kafka_body.encode_body(columns), NONE)
+    return with_body(target, encode_kafka_body(columns, target.last_offset_delta), NONE)
 
 
 def _record(

@@ -10,3 +10,8 @@ from flyq import _build
 UNAVAILABLE = _build.ACCELERATOR_PROBLEM
 """Why the accelerator is not in use, or None."""
 ENABLED = UNAVAILABLE is None
+
+
+def estimate(*, compiled: int, interpreted: int) -> int:
+    """Return the figure for this build, for a budget of work on the event loop."""
+    return compiled if ENABLED else interpreted

@@ -8,28 +8,38 @@ from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int16_t, int32_t, int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcmp, memcpy
+from libc.string cimport memcmp, memcpy, memmove
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from flyq.host._crc cimport crc_by_instruction, has_crc_instruction
 from flyq.host._prefetch cimport PREFETCH
+from flyq.host._siphash cimport siphash128
 
 cdef extern from *:
     """
+    #define HAS_HINTS 1
     static PyObject* fast_crc;
     static int crc_support = -1;
     #define HAS_CRC_INSTRUCTION() (crc_support < 0 ? (crc_support = has_crc_instruction()) : crc_support)
     """
+    const bint HAS_HINTS
     PyObject* fast_crc
     bint HAS_CRC_INSTRUCTION()
 
 ctypedef int64_t i64
 ctypedef uint64_t u64
 ctypedef const uint8_t* Bytes
+ctypedef uint8_t* Output
 ctypedef int64_t* Numbers
+ctypedef uint64_t* Words
+ctypedef bint Flag
+ctypedef double Seconds
+ctypedef void* ThreadState
 
 cdef extern from "Python.h":
     void* PyList_GET_ITEM(object items, Py_ssize_t index)
+    void* PyEval_SaveThread()
+    void PyEval_RestoreThread(void* state)
     void PyObject_GC_UnTrack(void* instance)
     int PyByteArray_Resize(object buffer, Py_ssize_t size) except -1
 
@@ -47,27 +57,44 @@ cdef inline Numbers numbers_of(bytearray buffer) noexcept:
     return <Numbers>PyByteArray_AS_STRING(buffer)
 
 
-cdef inline i64 i16_at(Bytes data, i64 at) noexcept:
+cdef inline Numbers numbers_from(Numbers numbers, i64 first) noexcept nogil:
+    return numbers + first
+
+
+cdef inline Words words_of(view) except? NULL:
+    cdef Bytes data = bytes_of(view)
+    if PyMemoryView_GET_BUFFER(view).readonly:
+        raise TypeError("expected a writable buffer")
+    return <Words>data
+
+
+cdef inline Output output_of(bytearray buffer) noexcept:
+    return <Output>PyByteArray_AS_STRING(buffer)
+
+
+cdef inline i64 i16_at(Bytes data, i64 at) noexcept nogil:
     return <int16_t>(data[at] << 8 | data[at + 1])
 
 
-cdef inline i64 i32_at(Bytes data, i64 at) noexcept:
-    return <int32_t>(<uint32_t>data[at] << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3])
+cdef inline i64 i32_at(Bytes data, i64 at) noexcept nogil:
+    data += at  # with constant indexes, the compiler makes this one load
+    return <int32_t>(<uint32_t>data[0] << 24 | <uint32_t>data[1] << 16 | <uint32_t>data[2] << 8 | data[3])
 
 
-cdef inline i64 u32_at(Bytes data, i64 at) noexcept:
+cdef inline i64 u32_at(Bytes data, i64 at) noexcept nogil:
     return <uint32_t>i32_at(data, at)
 
 
-cdef inline i64 i64_at(Bytes data, i64 at) noexcept:
+cdef inline i64 i64_at(Bytes data, i64 at) noexcept nogil:
     return <i64>(<u64>i32_at(data, at) << 32 | <uint32_t>i32_at(data, at + 4))
 
 
-cdef inline i64 little_i32_at(Bytes data, i64 at) noexcept:
-    return <int32_t>(<uint32_t>data[at + 3] << 24 | data[at + 2] << 16 | data[at + 1] << 8 | data[at])
+cdef inline i64 little_i32_at(Bytes data, i64 at) noexcept nogil:
+    data += at
+    return <int32_t>(<uint32_t>data[3] << 24 | <uint32_t>data[2] << 16 | <uint32_t>data[1] << 8 | data[0])
 
 
-cdef inline i64 little_i64_at(Bytes data, i64 at) noexcept:
+cdef inline i64 little_i64_at(Bytes data, i64 at) noexcept nogil:
     return <i64>(<u64>little_i32_at(data, at + 4) << 32 | <uint32_t>little_i32_at(data, at))
 
 
@@ -79,11 +106,75 @@ cdef inline str text_at(Bytes data, i64 at, i64 size):
     return PyUnicode_DecodeUTF8(<const char*>data + at, size, NULL)
 
 
-cdef inline bint are_equal(Bytes first, i64 first_at, Bytes second, i64 second_at, i64 size) noexcept:
+cdef inline bint are_equal(Bytes first, i64 first_at, Bytes second, i64 second_at, i64 size) noexcept nogil:
     return memcmp(first + first_at, second + second_at, size) == 0
 
 
-cdef inline void prefetch(Bytes data, i64 at, i64 size) noexcept:
+cdef inline bint is_utf8(Bytes data, i64 at, i64 size) noexcept nogil:
+    cdef i64 end = at + size
+    cdef int first, following, point, _
+    while at < end:
+        first = data[at]
+        at += 1
+        if first < 0x80:
+            continue
+        following = 1 + (first >= 0xE0) + (first >= 0xF0)
+        if not 0xC2 <= first <= 0xF4 or following > end - at:
+            return False
+        point = first & (0x3F >> following)
+        for _ in range(following):
+            if data[at] >> 6 != 2:
+                return False
+            point = point << 6 | data[at] & 0x3F
+            at += 1
+        # Reject overlong encodings, surrogates and code points beyond Unicode.
+        if point < 1 << (5 * following + 1) or 0xD800 <= point <= 0xDFFF or point > 0x10FFFF:
+            return False
+    return True
+
+
+cdef inline void copy(Output out, i64 to, Bytes data, i64 at, i64 size) noexcept nogil:
+    memmove(out + to, data + at, size)
+
+
+cdef inline void set_i32(Output out, i64 at, i64 value) noexcept nogil:
+    out += at
+    out[0], out[1], out[2], out[3] = value >> 24, value >> 16, value >> 8, value
+
+
+cdef inline void set_i64(Output out, i64 at, i64 value) noexcept nogil:
+    set_i32(out, at, value >> 32)
+    set_i32(out, at + 4, value)
+
+
+cdef inline void set_little_i32(Output out, i64 at, i64 value) noexcept nogil:
+    out += at
+    out[0], out[1], out[2], out[3] = value, value >> 8, value >> 16, value >> 24
+
+
+cdef inline void set_little_i64(Output out, i64 at, i64 value) noexcept nogil:
+    set_little_i32(out, at, value)
+    set_little_i32(out, at + 4, value >> 32)
+
+
+cdef inline void keyed_hash(Words out, i64 index, Bytes secret, Bytes data, i64 at, i64 size) noexcept nogil:
+    siphash128(secret, data + at, size, out + index)
+
+
+cdef inline ThreadState release_gil(bint is_worthwhile) noexcept:
+    return PyEval_SaveThread() if is_worthwhile else NULL
+
+
+cdef inline void acquire_gil(ThreadState state) noexcept:
+    if state != NULL:
+        PyEval_RestoreThread(state)
+
+
+cdef inline void prefetch_word(Words words, i64 index) noexcept nogil:
+    PREFETCH(words + index)
+
+
+cdef inline void prefetch(Bytes data, i64 at, i64 size) noexcept nogil:
     cdef i64 line
     for line in range(min((size >> 6) + 2, 8)):
         PREFETCH(data + at + 64 * line)
@@ -113,17 +204,17 @@ cdef inline void untrack(instance) noexcept:
     PyObject_GC_UnTrack(<void*>instance)
 
 
-cdef inline i64 wall_ms() noexcept:
-    cdef timespec now
-    clock_gettime(CLOCK_REALTIME, &now)
-    return <i64>now.tv_sec * 1000 + now.tv_nsec // 1000000
-
-
-cdef inline double clock_seconds(i64 clock) except -1:
+cdef inline Seconds clock_seconds(i64 clock) except -1:
     cdef timespec now
     if clock_gettime(clock, &now):
         raise OSError("cannot read the system clock")
     return now.tv_sec + now.tv_nsec * 1e-9
+
+
+cdef inline i64 wall_ms() noexcept:
+    cdef timespec now
+    clock_gettime(CLOCK_REALTIME, &now)
+    return <i64>now.tv_sec * 1000 + now.tv_nsec // 1000000
 
 
 cdef inline bytearray new_buffer(i64 size):

@@ -5,6 +5,8 @@
 
 from __future__ import annotations
 
+import codecs
+import hashlib
 import struct
 import time
 from typing import Any, TypeAlias
@@ -13,11 +15,24 @@ from fastcrc.crc32 import iscsi
 
 i64: TypeAlias = int
 u64: TypeAlias = int
-Bytes: TypeAlias = bytes | memoryview
+Flag: TypeAlias = bool
+Seconds: TypeAlias = float
+Bytes: TypeAlias = bytes | bytearray | memoryview
 """Compiled, a pointer: keep a reference to the object that it came from."""
+Output: TypeAlias = bytearray
+"""Compiled, a pointer: the buffer must not be resized while this is in use."""
 Numbers: TypeAlias = memoryview
+"""Signed 64-bit numbers."""
+Words: TypeAlias = memoryview
+"""Unsigned 64-bit numbers."""
+ThreadState: TypeAlias = object
+
+HAS_HINTS: bool = False
+"""Whether `untrack` and the `prefetch` functions have an effect. Interpreted, it saves calling them."""
 
 _I16, _I32, _I64, _I32_LE, _I64_LE = (struct.Struct(code).unpack_from for code in (">h", ">i", ">q", "<i", "<q"))
+_TWO_WORDS = struct.Struct("<QQ").unpack
+_TEXT_PIECE = 65_536
 
 
 def bytes_of(view: memoryview) -> Bytes:
@@ -28,6 +43,20 @@ def bytes_of(view: memoryview) -> Bytes:
 
 def numbers_of(buffer: bytearray) -> Numbers:
     return memoryview(buffer).cast("q")
+
+
+def numbers_from(numbers: Numbers, first: int) -> Numbers:
+    return numbers[first:]
+
+
+def words_of(view: memoryview) -> Words:
+    if view.readonly:
+        raise TypeError("expected a writable buffer")
+    return view.cast("Q")
+
+
+def output_of(buffer: bytearray) -> Output:
+    return buffer
 
 
 def i16_at(data: Bytes, at: int) -> int:
@@ -64,6 +93,60 @@ def text_at(data: Bytes, at: int, size: int) -> str:
 
 def are_equal(first: Bytes, first_at: int, second: Bytes, second_at: int, size: int) -> bool:
     return first[first_at : first_at + size] == second[second_at : second_at + size]
+
+
+def is_utf8(data: Bytes, at: int, size: int) -> bool:
+    end = at + size
+    try:
+        while end - at > _TEXT_PIECE:  # long text is not copied at once
+            at += codecs.utf_8_decode(data[at : at + _TEXT_PIECE])[1]
+        str(data[at:end], "utf-8")
+    except UnicodeDecodeError:
+        return False
+    return True
+
+
+def copy(out: Output, to: int, data: Bytes, at: int, size: int) -> None:
+    """The two ranges may overlap. Like the `set_` functions, this needs room in `out`."""
+    memoryview(out)[to : to + size] = data[at : at + size]  # a bytearray would copy the source first
+
+
+def set_i32(out: Output, at: int, value: int) -> None:
+    """Write the low 32 bits."""
+    out[at : at + 4] = (value & 0xFFFFFFFF).to_bytes(4)
+
+
+def set_i64(out: Output, at: int, value: int) -> None:
+    out[at : at + 8] = value.to_bytes(8, signed=True)
+
+
+def set_little_i32(out: Output, at: int, value: int) -> None:
+    out[at : at + 4] = value.to_bytes(4, "little", signed=True)
+
+
+def set_little_i64(out: Output, at: int, value: int) -> None:
+    out[at : at + 8] = value.to_bytes(8, "little", signed=True)
+
+
+def keyed_hash(out: Words, index: int, secret: Bytes, data: Bytes, at: int, size: int) -> None:
+    """Write two words, for which nobody can find a collision without the 16 bytes of `secret`.
+
+    Compiled, this is SipHash-2-4 instead of BLAKE2s, so the result must not leave the process.
+    """
+    digest = hashlib.blake2s(data[at : at + size], digest_size=16, salt=secret[:8], person=secret[8:]).digest()
+    out[index], out[index + 1] = _TWO_WORDS(digest)
+
+
+def release_gil(is_worthwhile: bool) -> ThreadState:
+    """Compiled, let other threads run. Until `acquire_gil`, call only functions that are declared `nogil`."""
+
+
+def acquire_gil(state: ThreadState) -> None:
+    """Undo `release_gil`."""
+
+
+def prefetch_word(words: Words, index: int) -> None:
+    """Compiled, start to load this word into the CPU's cache."""
 
 
 def prefetch(data: Bytes, at: int, size: int) -> None:

@@ -5,16 +5,12 @@ Callers must work out for themselves why a run ended.
 
 from __future__ import annotations
 
-import struct
 from typing import Final, NamedTuple
 
-from fastcrc.crc32 import iscsi as crc32c
-
-from flyq.host import accelerator
+from flyq.host import raw
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import MAX_BATCH_BYTES
-from flyq.records.formats.kafka_compression import has_invalid_start
-from flyq.records.header import CODEC_MASK, CRC_FROM, HEADER_SIZE, KAFKA_CODECS, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
+from flyq.records.header import MAGIC, MAGIC_KAFKA
 
 MAX_OFFSET: Final = 2**63 - 1
 
@@ -23,9 +19,8 @@ KAFKA_FORMAT: Final = 1 << MAGIC_KAFKA
 MISLABELED: Final = 1
 """A batch claims Kafka's format, but its body is not in it. The CRC does not cover the magic byte."""
 
-_unpack = struct.Struct(">qiibIHi8xq14xi").unpack_from
-_unpack_length_and_attributes = struct.Struct(">8xI9xH").unpack_from
-_unpack_length_magic_attributes = struct.Struct(">8xI4xb4xH").unpack_from
+_MAX_BATCH_BYTES, _MAX_OFFSET, _MISLABELED, _new_tuple = MAX_BATCH_BYTES, MAX_OFFSET, MISLABELED, tuple.__new__
+_UNCOMPRESSED, _GZIP, _SNAPPY, _LZ4, _ZSTD = range(5)  # in Kafka's numbering
 
 
 class Run(NamedTuple):
@@ -48,14 +43,68 @@ class Run(NamedTuple):
     max_timestamp: int
 
 
-def python_scan_run(
+class BatchCursor:
+    """Reads the headers of consecutive batches. The caller advances `at`. `header.py` has the layout.
+
+    After a successful `read`, the `size` bytes from `at` on are within `data`. `delta` is the last offset delta,
+    `timestamp` the base timestamp, and `codec` is in the numbering of the batch's format.
+    """
+
+    def __init__(self, data: Buffer) -> None:
+        self.view = memoryview(data)
+        self.data = raw.bytes_of(self.view)
+        self.at, self.end = 0, len(self.view)
+
+    def read(self) -> raw.Flag:
+        """Return whether a whole batch with a valid header starts at `at`."""
+        data: raw.Bytes = self.data
+        at: raw.i64 = self.at
+        if self.end - at < 61:
+            return False
+        self.offset, self.size = raw.i64_at(data, at), raw.u32_at(data, at + 8) + 12
+        self.epoch, self.magic = raw.i32_at(data, at + 12), data[at + 16]
+        self.attributes, self.codec = data[at + 21] << 8 | data[at + 22], data[at + 22] & 7
+        self.delta, self.timestamp = raw.i32_at(data, at + 23), raw.i64_at(data, at + 27)
+        self.count, self.body_size = raw.i32_at(data, at + 57), self.size - 61
+        if self.offset | self.delta | self.count | self.body_size < 0 or self.delta >= _MAX_OFFSET - self.offset:
+            return False
+        self.next_offset = self.offset + self.delta + 1
+        return 2 <= self.magic <= 3 and self.size <= _MAX_BATCH_BYTES and self.size <= self.end - at
+
+    def crc_matches(self) -> raw.Flag:
+        return raw.crc32c_at(self.data, self.at + 21, self.size - 21) == raw.u32_at(self.data, self.at + 17)
+
+    def is_mislabeled(self) -> raw.Flag:
+        """Whether the batch claims Kafka's format, but no Kafka body with its codec starts like its own."""
+        if self.magic != 2 or not self.count:
+            return False
+        if self.codec == _UNCOMPRESSED:
+            return not self.body_size or self.data[self.at + 61] & 1 != 0  # the first record has a negative length
+        if self.codec == _SNAPPY:
+            # Raw snappy has no signature. In FlyQ's format its codec bits mean zstd, which follows a size prefix.
+            return self._has_frame(4, 0x28B52F, 0xFD)
+        if self.codec > _ZSTD or self._three_bytes(1) == 0x2A4D18:  # a frame that lz4 and zstd decoders skip
+            return False
+        if self.codec == _GZIP:
+            return self._three_bytes(0) != 0x1F8B08
+        return not (self._has_frame(0, 0x04224D, 0x18) if self.codec == _LZ4 else self._has_frame(0, 0x28B52F, 0xFD))
+
+    def _three_bytes(self, at: raw.i64) -> raw.i64:
+        """Return three bytes of the body as a number, or -1 if it is too short."""
+        return raw.i32_at(self.data, self.at + 60 + at) & 0xFFFFFF if at + 3 <= self.body_size else -1
+
+    def _has_frame(self, at: raw.i64, start: raw.i64, fourth: raw.i64) -> raw.Flag:
+        return at + 4 <= self.body_size and self._three_bytes(at) == start and self.data[self.at + 64 + at] == fourth
+
+
+def scan_run(
     data: Buffer,
     offset: int | None = None,
-    limit: int = MAX_OFFSET,
+    limit: raw.i64 = MAX_OFFSET,
     epoch: int | None = None,
-    check_crc: bool = False,
-    max_batches: int = MAX_OFFSET,
-    stop_at: int = 0,
+    check_crc: raw.Flag = False,
+    max_batches: raw.i64 = MAX_OFFSET,
+    stop_at: raw.i64 = 0,
 ) -> Run:
     """Summarize the whole batches with valid headers at the start of `data`. The run may be empty.
 
@@ -67,88 +116,42 @@ def python_scan_run(
         max_batches: The most batches in the run.
         stop_at: The run ends before a batch that has any of these attribute bits.
     """
-    position = batches = records = formats = union = 0
-    next_offset, max_timestamp, end = offset or 0, -1, len(data)
-    while end - position >= HEADER_SIZE and batches < max_batches:
-        base, length, leader_epoch, magic, crc, attributes, delta, timestamp, count = _unpack(data, position)
-        size = length + PREFIX_SIZE
-        stop = position + size
-        if base | delta | count < 0 or base + delta >= limit or not HEADER_SIZE <= size <= MAX_BATCH_BYTES:
+    batch: BatchCursor = BatchCursor(data)
+    next_offset: raw.i64 = offset or 0
+    leader_epoch: raw.i64 = epoch or 0
+    max_timestamp: raw.i64 = -1
+    batches: raw.i64 = 0
+    records: raw.i64 = 0
+    formats: raw.i64 = 0
+    attributes: raw.i64 = 0
+    while batches < max_batches and batch.read() and batch.next_offset <= limit and not batch.attributes & stop_at:
+        if (offset is not None and batch.offset != next_offset) or (epoch is not None and batch.epoch != leader_epoch):
             break
-        if stop > end or (magic != MAGIC and magic != MAGIC_KAFKA) or attributes & stop_at:
+        if check_crc and not batch.crc_matches():
             break
-        if (offset is not None and base != next_offset) or (epoch is not None and leader_epoch != epoch):
-            break
-        if check_crc and crc32c(data[position + CRC_FROM : stop]) != crc:
-            break
-        if magic == MAGIC_KAFKA and count:
-            codec, body = attributes & CODEC_MASK, position + HEADER_SIZE
-            # The first byte clears an ordinary uncompressed batch, without the cost of a call.
-            if (codec or body == stop or data[body] & 1) and has_invalid_start(
-                KAFKA_CODECS[codec], memoryview(data)[body:stop]
-            ):
-                formats |= MISLABELED
-        position, next_offset = stop, base + delta + 1
+        formats |= 1 << batch.magic | (_MISLABELED if batch.is_mislabeled() else 0)
+        attributes |= batch.attributes
+        max_timestamp = max(max_timestamp, raw.i64_at(batch.data, batch.at + 35))
         batches += 1
-        records += count
-        formats |= 1 << magic
-        union |= attributes
-        if timestamp > max_timestamp:
-            max_timestamp = timestamp
-    return Run(position, next_offset, batches, records, formats, union, max_timestamp)
-
-
-if accelerator.ENABLED:
-    from flyq.records import _decode
-
-    _decode.set_run_type(Run)
-    scan_run = _decode.scan_run
-else:
-    scan_run = python_scan_run
+        records += batch.count
+        next_offset = batch.next_offset
+        batch.at += batch.size
+    return _new_tuple(Run, (batch.at, next_offset, batches, records, formats, attributes, max_timestamp))
 
 
 def run_size(data: Buffer, stop_at: int) -> int:
     """Return the size of the verified batches in `data` that precede the first with an attribute bit of `stop_at`."""
-    if accelerator.ENABLED:
-        return scan_run(data, stop_at=stop_at).size
-    return _skip(data, len(data), stop_at)[1]
+    return scan_run(data, stop_at=stop_at).size
 
 
 def count_batches(data: Buffer, limit: int) -> int:
     """Count the verified batches in `data`, up to `limit`."""
-    if accelerator.ENABLED:
-        return scan_run(data, max_batches=limit).batches
-    return _skip(data, limit, 0)[0]
-
-
-def _skip(data: Buffer, limit: int, stop_at: int) -> tuple[int, int]:
-    """Return the batch count and size of a run without validating it, in a quarter of `python_scan_run`'s time."""
-    position, last = 0, len(data) - HEADER_SIZE
-    for count in range(limit):
-        if position > last:
-            return count, position
-        length, attributes = _unpack_length_and_attributes(data, position)
-        if attributes & stop_at:
-            return count, position
-        position += length + PREFIX_SIZE
-    return limit, position
+    return scan_run(data, max_batches=limit).batches
 
 
 def formats_in(data: Buffer) -> int:
     """Return `Run.formats` for the verified batches in `data`."""
-    if accelerator.ENABLED:
-        return scan_run(data).formats
-    formats, position, last = 0, 0, len(data) - HEADER_SIZE
-    while position <= last:  # like `_skip`, this avoids the cost of a full scan
-        length, magic, attributes = _unpack_length_magic_attributes(data, position)
-        if magic == MAGIC:
-            formats |= FLYQ_FORMAT
-        elif magic != MAGIC_KAFKA or attributes & CODEC_MASK or position == last or data[position + HEADER_SIZE] & 1:
-            formats |= python_scan_run(memoryview(data)[position:], max_batches=1).formats
-        else:
-            formats |= KAFKA_FORMAT
-        position += length + PREFIX_SIZE
-    return formats
+    return scan_run(data).formats
 
 
 def run_within(data: Buffer, max_bytes: int) -> Run:

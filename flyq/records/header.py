@@ -12,13 +12,10 @@ from typing import Final, NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.host import accelerator
+from flyq.host import raw
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_BATCH_BYTES
-
-if accelerator.ENABLED:
-    from flyq.records import _header
 
 HEADER = struct.Struct(">qiibIhiqqqhii")
 HEADER_SIZE: Final = 61
@@ -51,6 +48,10 @@ CONTROL: Final = 1 << 5
 HOLE: Final = 1 << 8
 
 NO_PRODUCER = -1
+
+# Compiled, these are faster to reach.
+_HEADER_SIZE, _PREFIX_SIZE, _CRC_FROM = HEADER_SIZE, PREFIX_SIZE, CRC_FROM
+_new_tuple, _unpack_header = tuple.__new__, HEADER.unpack_from
 
 
 class BatchHeader(NamedTuple):
@@ -100,7 +101,7 @@ class BatchHeader(NamedTuple):
 def parse_header(data: Buffer, position: int = 0) -> BatchHeader:
     """Parse the header at `position`. Raises `CorruptBatch` if it is incomplete."""
     try:
-        return tuple.__new__(BatchHeader, HEADER.unpack_from(data, position))  # faster than `_make`
+        return _new_tuple(BatchHeader, _unpack_header(data, position))  # faster than `_make`
     except struct.error:
         raise CorruptBatch(
             f"a batch header needs {HEADER_SIZE} bytes, but only {max(len(data) - position, 0)} are available"
@@ -148,25 +149,28 @@ def check_bounds(header: BatchHeader, limit: int = MAX_BATCH_BYTES) -> None:
         raise CorruptBatch(f"batch at offset {header.base_offset} has a negative offset or count")
 
 
-def check_batch(data: Buffer, position: int, available: int, *, limit: int = MAX_BATCH_BYTES) -> BatchHeader:
+def check_batch(data: Buffer, position: raw.i64, available: raw.i64, *, limit: int = MAX_BATCH_BYTES) -> BatchHeader:
     """Check the bounds, magic and CRC of the batch at `position`, and return its header. Raises `CorruptBatch`.
 
     `available` is the number of bytes present from `position` on.
     """
-    if accelerator.ENABLED and (valid := _header.valid_header(data, position, available, limit, BatchHeader)):
-        return valid
-    if available < HEADER_SIZE:
+    view = memoryview(data)
+    available = min(available, len(view) - position) if 0 <= position <= len(view) else 0
+    if available < _HEADER_SIZE:
         raise CorruptBatch(f"a batch header needs {HEADER_SIZE} bytes, but only {available} are available")
-    header = parse_header(data, position)
-    check_bounds(header, limit)
-    if header.size > available:
+    batch: raw.Bytes = raw.bytes_of(view)
+    header = _new_tuple(BatchHeader, _unpack_header(view, position))
+    size: raw.i64 = raw.i32_at(batch, position + 8) + _PREFIX_SIZE
+    if not _HEADER_SIZE <= size <= limit or (batch[position] | batch[position + 23] | batch[position + 57]) & 0x80:
+        check_bounds(header, limit)
+    if not _HEADER_SIZE <= size <= available:
         raise CorruptBatch(
-            f"batch at offset {header.base_offset} declares {header.size} bytes, but only {available} are available",
+            f"batch at offset {header.base_offset} declares {size} bytes, but only {available} are available",
             {"offset": header.base_offset},
         )
-    if header.magic not in (MAGIC, MAGIC_KAFKA):
+    if batch[position + 16] not in ALL_FORMATS:
         raise CorruptBatch(f"batch at offset {header.base_offset} has unknown format {header.magic}")
-    if computed_crc(data, position, header.size) != header.crc:
+    if raw.crc32c_at(batch, position + _CRC_FROM, size - _CRC_FROM) != raw.u32_at(batch, position + _CRC_FROM - 4):
         raise CorruptBatch(
             f"checksum mismatch in the batch at offsets {header.base_offset} to {header.last_offset}",
             {"offset": header.base_offset, "last_offset": header.last_offset},

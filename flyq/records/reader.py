@@ -9,18 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import repeat
 
-from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, FlyqError, UnsupportedCodec
 from flyq.model.limits import MAX_RECORDS_PER_BATCH
-from flyq.records.formats import kafka_body, kafka_compression
-from flyq.records.formats.body import Columns, decode_body
+from flyq.records.formats import kafka_compression
+from flyq.records.formats.body import Columns
 from flyq.records.formats.compression import decompress
+from flyq.records.formats.objects import decode_body
 from flyq.records.header import ALL_FORMATS, HEADER_SIZE, MAGIC, BatchHeader, check_batch
 from flyq.records.message import StoredRecord
-
-if accelerator.ENABLED:
-    from flyq.records import _transcode
 
 
 def plain_body(batch: Buffer, header: BatchHeader) -> Buffer:
@@ -39,19 +36,22 @@ def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
     """
     try:
         check_decodable(header)
-        columns = decode_plain(plain_body(batch, header), header)
-        check_offsets(header, columns.offsets)
+        return decode_plain(plain_body(batch, header), header)
     except (CorruptBatch, UnsupportedCodec) as error:
         raise undecodable_error(header, error) from None
-    return columns
 
 
 def check_decodable(header: BatchHeader) -> None:
     """Raise `CorruptBatch` if the header alone rules out decoding."""
     if header.magic not in ALL_FORMATS:
         raise CorruptBatch(f"the batch has unsupported body format {header.magic}")
-    if header.record_count > MAX_RECORDS_PER_BATCH:
-        raise CorruptBatch(f"a batch of {header.record_count} records exceeds the limit of {MAX_RECORDS_PER_BATCH}")
+    check_count(header.record_count)
+
+
+def check_count(count: int) -> None:
+    """Raise `CorruptBatch` if a batch declares too many records."""
+    if count > MAX_RECORDS_PER_BATCH:
+        raise CorruptBatch(f"a batch of {count} records exceeds the limit of {MAX_RECORDS_PER_BATCH}")
 
 
 def undecodable_error(header: BatchHeader, error: FlyqError) -> FlyqError:
@@ -62,23 +62,7 @@ def undecodable_error(header: BatchHeader, error: FlyqError) -> FlyqError:
 
 def decode_plain(body: Buffer, header: BatchHeader) -> Columns:
     """Decode an uncompressed body of the header's format. Raises `CorruptBatch`."""
-    if header.magic == MAGIC:
-        return decode_body(body, header.record_count)
-    return _decode_kafka_body(body, header.record_count, header.last_offset_delta)
-
-
-def check_offsets(header: BatchHeader, offsets: Sequence[int] | None) -> None:
-    """Raise `CorruptBatch` if a body's offset deltas disagree with the header. None means consecutive offsets."""
-    if offsets is None:
-        if header.record_count != header.last_offset_delta + 1:
-            raise CorruptBatch("the batch has an incorrect record count")
-    elif len(offsets) and not 0 <= offsets[0] <= offsets[-1] <= header.last_offset_delta:
-        raise CorruptBatch("the batch contains offsets beyond its last offset")
-
-
-def _decode_kafka_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
-    native = _transcode.to_native(body, count, last_offset_delta, 0) if accelerator.ENABLED else None
-    return kafka_body.decode_body(body, count, last_offset_delta) if native is None else decode_body(native, count)
+    return decode_body(body, header.magic, header.record_count, header.last_offset_delta)
 
 
 def record_offsets(header: BatchHeader, columns: Columns) -> Sequence[int]:

@@ -14,6 +14,7 @@ from unittest.mock import patch
 
 import pytest
 
+from flyq.host import accelerator
 from tests.fuzz import checks
 from tests.fuzz.checks import Hang, detect_hangs, feed
 from tests.fuzz.mutate import Mutator
@@ -37,6 +38,8 @@ def test_every_parser_has_a_target() -> None:
     parsers = {
         (str(module), name.decode())
         for module in PRODUCT.rglob("*.py")
+        # The profiler does not see compiled code. `make test-pure` runs this test on all modules.
+        if not (accelerator.ENABLED and module.with_suffix(".pxd").exists())
         for name in _PARSER.findall(module.read_bytes())
     }
     assert len(parsers) > 50

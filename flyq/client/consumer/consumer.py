@@ -25,13 +25,14 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets, raise_first_error
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.consumer.backwards import read_backwards
-from flyq.client.consumer.cursor import Cursor, with_shortcut
+from flyq.client.consumer.cursor import Cursor
 from flyq.client.consumer.decode import read_inline, read_run, skip_empty, skip_older
 from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.fetch_state import RESET_POLICIES, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
+from flyq.client.consumer.shortcut import with_shortcut
 from flyq.client.decoder_outages import MIN_RETRY_SECONDS
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering

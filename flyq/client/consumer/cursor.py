@@ -8,14 +8,15 @@ assignment (`view`) that the heartbeat thread publishes (O3).
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
-from operator import length_hint
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Sequence
+from typing import Any, Protocol
 
 from flyq.client.records import ConsumerRecord
-from flyq.host import accelerator
-from flyq.host.clock import boot_time
+from flyq.host import raw
+from flyq.host.clock import BOOT_CLOCK
+from flyq.records.decoding.sequence import RecordSequence
 
+_CLOCK = BOOT_CLOCK
 _REPORT_SECONDS = 0.001
 """Seconds between the cursor's progress reports to the group member, which enforces `max_poll_interval_ms`."""
 
@@ -30,62 +31,63 @@ class Member(Protocol):
         """Report that the application has been processing records since this time."""
 
 
-class PythonCursor:
+class Cursor:
     """Yields `records[at:]`.
 
     With a `member`, iteration stops once the assignment changes (`member.view` is no longer `view`), or at the time
     `until`, when the group session expires.
     """
 
-    __slots__ = ("_end", "_member", "_pending", "_until", "_view")
-
     def __init__(
         self,
-        records: Sequence[ConsumerRecord],
-        at: int,
+        records: Sequence[ConsumerRecord] | RecordSequence,
+        at: raw.i64,
         member: Member | None = None,
         view: object = None,
-        until: float = 0.0,
+        until: raw.Seconds = 0.0,
     ) -> None:
-        self._pending = iter(records[at:])
-        self._end = len(records)
-        self._member = member
-        self._view = view
-        self._until = until
+        self._records: Any = records
+        self._sequence: RecordSequence | None = self._records if type(self._records) is RecordSequence else None
+        self._at, self._end = at, len(records)
+        self._member: Any = member
+        self._view, self._until, self._report_at = view, until, 0.0
+        self._is_stopped = False
+        self._stops: list[int] = []  # where a stopped iteration ends; the first thread to append decides
 
-    def __iter__(self) -> Iterator[ConsumerRecord]:
-        return self._pending if self._member is None else self._while_member(self._member)
+    def __iter__(self) -> Cursor:
+        return self
 
-    def _while_member(self, member: Member) -> Iterator[ConsumerRecord]:
-        view = self._view
-        while length_hint(self._pending):
-            # Report progress, which restarts the `max_poll_interval_ms` timer.
-            member.mark_busy(now := boot_time())
-            deadline = min(now + _REPORT_SECONDS, self._until)
-            if boot_time() >= self._until or member.view is not view:
-                return
-            for record in self._pending:
-                yield record
-                if boot_time() >= deadline or member.view is not view:
-                    break
+    def __next__(self) -> ConsumerRecord:
+        record = self.take()
+        if record is None:
+            raise StopIteration
+        return record  # type: ignore[no-any-return]
+
+    def take(self) -> Any:
+        """Return the next record and count it as yielded, or return None if the iteration must stop."""
+        at: raw.i64 = self._at
+        if at >= self._end or (self._member is not None and not self._is_assigned()):
+            return None
+        # This needs no lock: either `stop` sees the increment, or this sees the flag.
+        self._at = at + 1
+        if self._is_stopped:
+            self._stops.append(at)
+            if self._stops[0] <= at:
+                return None
+        return self._records[at] if self._sequence is None else self._sequence.record(at)
+
+    def _is_assigned(self) -> raw.Flag:
+        if self._is_stopped:
+            return False
+        now: raw.Seconds = raw.clock_seconds(_CLOCK)
+        if now >= self._report_at:
+            self._report_at = now + _REPORT_SECONDS
+            self._member.mark_busy(now)  # reports progress, which restarts the `max_poll_interval_ms` timer
+            now = raw.clock_seconds(_CLOCK)
+        return self._member.view is self._view and now < self._until
 
     def stop(self) -> int:
         """End the iteration, from any thread. Return the index of the first record that was not yielded."""
-        self._end -= len(list(self._pending))  # draining a list iterator is atomic under the GIL
-        return self._end
-
-
-if TYPE_CHECKING or not accelerator.ENABLED:
-    Cursor = PythonCursor
-
-    def with_shortcut(generator: AsyncIterator[ConsumerRecord], current: list[Cursor]) -> AsyncIterator[ConsumerRecord]:
-        """Return an iterator that behaves like `generator`.
-
-        `current` must hold a cursor only while resuming the generator would just yield that cursor's next record.
-        The compiled version then takes the record itself, which is faster.
-        """
-        return generator
-else:
-    from flyq.client.consumer import _cursor
-
-    Cursor, with_shortcut = _cursor.Cursor, _cursor.Shortcut
+        self._is_stopped = True
+        self._stops.append(self._at)
+        return self._stops[0]

@@ -1,35 +1,29 @@
-"""Validates record batches and decodes them into `ConsumerRecord` objects, column by column."""
+"""Validates record batches and decodes them into `ConsumerRecord` objects."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import repeat
+from typing import cast
 
 from msgspec.structs import replace
 
-from flyq.client.consumer.kafka_runs import is_probably_larger, transcode_run
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
-from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.ids import TopicPartition
-from flyq.records.batch_scan import scan_run
+from flyq.records.decoding.sequence import RecordSequence, is_probably_larger
 from flyq.records.formats.compression import NONE, plain_size
 from flyq.records.formats.kafka_compression import decompress_up_to
 from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, check_batch, computed_crc, parse_header
-from flyq.records.reader import decode_columns, record_offsets, record_timestamps
-
-if accelerator.ENABLED:
-    from flyq.records import _decode
+from flyq.records.reader import decode_columns, record_offsets, record_timestamps, undecodable_error
 
 Decoded = tuple[Sequence[ConsumerRecord], int, int]
 """The records of consecutive batches, the size of those batches in bytes, and the offset after them."""
 
 _MAX_INLINE_BYTES = 256 * 1024
 """The maximum number of bytes that the event loop decompresses at a time. Larger batches go to a thread."""
-_MIN_BYTES_PER_BATCH = 1024
-"""Each batch counts as at least this many bytes towards `_MAX_INLINE_BYTES`, because decoding it has a fixed cost."""
 
 
 def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompressed: int) -> None:
@@ -78,11 +72,7 @@ def _decompressed_size(batch: Buffer, header: BatchHeader) -> int:
         return 0
 
 
-def _decompression_budget(data: memoryview, settings: ConsumerSettings) -> int:
-    return min(max(_decompressed_size(data, parse_header(data)), _MAX_INLINE_BYTES), settings.max_decompressed_bytes)
-
-
-def python_read_run(
+def read_run(
     tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
 ) -> Decoded:
     """Decode the first batch of `data`, and further batches until `max_records` records are decoded.
@@ -90,57 +80,22 @@ def python_read_run(
     `data` holds whole batches with valid lengths. Raises `CorruptBatch` or `UnsupportedCodec` for the first batch only;
     a later invalid batch ends the result, so that the records before it are delivered.
     """
-    records: list[ConsumerRecord] = []
-    position, next_offset, budget = 0, from_offset, _decompression_budget(data, settings)
-    while position < len(data) and len(records) < max_records:
-        header = parse_header(data, position)
-        batch = data[position : position + header.size]
-        budget -= max(_decompressed_size(batch, header), _MIN_BYTES_PER_BATCH)
-        if position and budget < 0:
-            break
-        try:
-            check(batch, header, check_crc=settings.check_crcs, max_decompressed=settings.max_decompressed_bytes)
-            records += to_records(tp.topic, tp.partition, batch, header, from_offset)
-        except (CorruptBatch, UnsupportedCodec):
-            if position:
-                break
-            raise
-        position += len(batch)
-        next_offset = header.next_offset
-    return records, position, next_offset
-
-
-def compiled_read_run(
-    tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
-) -> Decoded:
-    """Decode like `python_read_run`, using the accelerator. Fall back to Python if it rejects the first batch."""
-    if parse_header(data).magic != MAGIC:
-        decoded = _read_kafka_run(tp, data, from_offset, max_records, settings)
-        return decoded or python_read_run(tp, data, from_offset, max_records, settings)
-    records = _decode.RecordSequence(ConsumerRecord, tp.topic, tp.partition)
-    budget = _decompression_budget(data, settings)
-    size, next_offset = records.load(data, from_offset, max_records, budget, settings.check_crcs)
-    return (records, size, next_offset) if size else python_read_run(tp, data, from_offset, max_records, settings)
-
-
-def _read_kafka_run(
-    tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
-) -> Decoded | None:
-    """Return None if the first batch is invalid, or may be too large."""
     limit = settings.max_decompressed_bytes
-    converted = transcode_run(data, max_records, _inline_bytes(settings), limit, settings.check_crcs)
-    records = _decode.RecordSequence(ConsumerRecord, tp.topic, tp.partition)
-    size, next_offset = records.load(memoryview(converted), from_offset, max_records, 0, False)
-    if not size:
-        return None
-    return records, scan_run(data, max_batches=scan_run(memoryview(converted)[:size]).batches).size, next_offset
+    records = RecordSequence(ConsumerRecord, tp.topic, tp.partition)
+    try:
+        records.load(data, from_offset, max_records, limit, _inline_bytes(settings), settings.check_crcs)
+    except (CorruptBatch, UnsupportedCodec) as error:
+        if not records.size:
+            raise undecodable_error(parse_header(data), error) from None
+    if not records.size:  # find out why
+        header = parse_header(data)
+        check(data[: header.size], header, check_crc=settings.check_crcs, max_decompressed=limit)
+        raise undecodable_error(header, CorruptBatch("the batch has an invalid header or format"))
+    return cast("Sequence[ConsumerRecord]", records), records.size, records.next_offset
 
 
 def _inline_bytes(settings: ConsumerSettings) -> int:
     return min(_MAX_INLINE_BYTES, settings.max_decompressed_bytes)
-
-
-read_run = compiled_read_run if accelerator.ENABLED else python_read_run
 
 
 def read_inline(
@@ -150,7 +105,7 @@ def read_inline(
     header = parse_header(data)
     if not needs_thread(data, header):
         return read_run(tp, data, from_offset, max_records, settings)
-    if header.magic == MAGIC or is_probably_larger(header, limit := _inline_bytes(settings)):
+    if header.magic == MAGIC or is_probably_larger(header.size, limit := _inline_bytes(settings)):
         return None
     try:  # only decompressing a Kafka batch shows its size
         return read_run(tp, data, from_offset, max_records, replace(settings, max_decompressed_bytes=limit))

@@ -8,23 +8,16 @@ from __future__ import annotations
 from typing import Final
 
 from flyq.host import accelerator
+from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.records.builder import LARGEST_TIMESTAMP
-from flyq.records.checks.record_check import (
-    INLINE_BYTES,
-    MIN_COST_BYTES,
-    Batches,
-    has_linked_blocks,
-    python_scan,
-    set_max_timestamp,
-)
+from flyq.records.checks.record_check import INLINE_BYTES, MIN_COST_BYTES, Batches, has_linked_blocks, set_max_timestamp
 from flyq.records.decoding import bounded
+from flyq.records.formats.scan import Scan
 from flyq.records.header import CODEC_MASK, HEADER_SIZE, PREFIX_SIZE, BatchHeader
 
-if accelerator.ENABLED:
-    from flyq.records import _transcode
-
-_PYTHON_RECORD_COST_BYTES: Final = 128  # without the accelerator, each record also has a fixed cost
+_RECORD_COST_BYTES: Final = accelerator.estimate(compiled=0, interpreted=128)
+"""What scanning a record costs. At 0, an uncompressed batch costs about as much as its CRC, and is not counted."""
 _TYPICAL_COMPRESSION_RATIO: Final = 4
 
 
@@ -44,36 +37,33 @@ class InlineCheck:
         """
         for number, (position, header) in enumerate(batches):
             end = position + header.batch_length + PREFIX_SIZE
-            if accelerator.ENABLED and not header.attributes & CODEC_MASK:  # the scan is about as cheap as the CRC
-                delta = _transcode.scan(data[position + HEADER_SIZE : end], header.magic, header.record_count, keyed)
-            else:
-                delta = self._scan(data[position:end], header, keyed)
-            if delta is None or not 0 <= (largest := header.base_timestamp + delta) <= LARGEST_TIMESTAMP:
+            try:
+                if header.attributes & CODEC_MASK or _RECORD_COST_BYTES:
+                    body = self._affordable_body(data[position:end], header)
+                else:
+                    body = data[position + HEADER_SIZE : end]
+                if body is None:
+                    return False
+                scan = Scan(body, header.magic, header.record_count, keyed)
+            except FlyqError:
+                return False
+            largest = header.base_timestamp + scan.largest_timestamp_delta
+            if not scan.is_sequential or scan.keyless or not 0 <= largest <= LARGEST_TIMESTAMP:
                 return False
             if largest != header.max_timestamp:
                 batches[number] = position, set_max_timestamp(data[position:end], header, largest)
         return True
 
-    def _scan(self, batch: memoryview, header: BatchHeader, keyed: bool) -> int | None:
+    def _affordable_body(self, batch: memoryview, header: BatchHeader) -> Buffer | None:
         codec, limit = header.codec, self._remaining_bytes
-        cost = max(
-            MIN_COST_BYTES if codec else 0,
-            0 if accelerator.ENABLED else _PYTHON_RECORD_COST_BYTES * header.record_count,
-        )
+        cost = max(MIN_COST_BYTES if codec else 0, _RECORD_COST_BYTES * header.record_count)
         if max(cost, len(batch) * (_TYPICAL_COMPRESSION_RATIO if codec else 1)) > limit or has_linked_blocks(
             batch, header
         ):
             return None
         # The allowance stays at 0 if reading the body fails, because the attempt may have done all the allowed work.
         self._remaining_bytes = 0
-        try:
-            body = bounded.small_body(batch, header, limit)
-            if body is None:
-                return None
+        body = bounded.small_body(batch, header, limit)
+        if body is not None:
             self._remaining_bytes = limit - max(len(body), cost)
-            if accelerator.ENABLED:
-                return _transcode.scan(body, header.magic, header.record_count, keyed)
-            scan = python_scan(body, header.magic, header.record_count, keyed)
-        except FlyqError:
-            return None
-        return scan.largest_timestamp_delta if scan.sequential and not scan.keyless else None
+        return body

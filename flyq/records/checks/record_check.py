@@ -6,26 +6,20 @@ because some clients send them. A correction keeps the sequence numbers, so a re
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Sequence
 from concurrent.futures import Executor
-from contextlib import nullcontext
 from typing import TypeAlias
 
-from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidBatch, KeyRequired, RecordTooLarge, UnsupportedCodec
 from flyq.model.limits import KIB, MAX_BATCH_BYTES, SMALL_BODY_BYTES
 from flyq.records.builder import LARGEST_TIMESTAMP
 from flyq.records.decoding import bounded, budget
-from flyq.records.decoding.slices import Slices, slice_body
+from flyq.records.decoding.slices import slice_body
 from flyq.records.formats import compression, kafka_body
-from flyq.records.formats.kafka_body import Scan
+from flyq.records.formats.scan import Scan
 from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, parse_header, seal
 from flyq.records.reader import check_decodable, undecodable_error
-
-if accelerator.ENABLED:
-    from flyq.records import _transcode
 
 Batches: TypeAlias = list[tuple[int, BatchHeader]]
 
@@ -104,8 +98,7 @@ class RecordCheck:
         if has_linked_blocks(batch, header):
             raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
         magic, count, limit = header.magic, header.record_count, self._max_batch_bytes
-        delta = _transcode.scan(body, magic, count, self._keyed) if accelerator.ENABLED else None
-        scan = python_scan(body, magic, count, self._keyed) if delta is None else Scan(delta)
+        scan = Scan(body, magic, count, self._keyed)
         if scan.keyless:
             first = sum(earlier.record_count for _, earlier in self._batches[: len(self._parts)])
             raise _key_required(scan.keyless, header, first)
@@ -114,7 +107,7 @@ class RecordCheck:
             raise InvalidBatch(f"invalid timestamps: base {header.base_timestamp}, maximum {largest}")
         if largest < 0:
             largest = self._now_ms
-        if scan.sequential:  # the offset deltas are 0, 1, 2, ... and need no correction
+        if scan.is_sequential:  # the offset deltas are 0, 1, 2, ... and need no correction
             if largest != header.max_timestamp:
                 set_max_timestamp(batch, header, largest)
             return batch
@@ -133,11 +126,11 @@ def check_stored(batch: Buffer, header: BatchHeader) -> None:
         return
     try:
         check_decodable(header)
-        with bounded.open_body(batch, header) as body, slice_body(header, body):  # slicing decodes every record
+        with bounded.open_body(batch, header) as body, slice_body(header, body):  # slicing validates every record
             if header.magic != MAGIC:
                 if has_linked_blocks(batch, header):
                     raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
-                kafka_body.scan_body(body, header.record_count, keyed=False)
+                Scan(body, header.magic, header.record_count, False)  # a produced batch has stricter rules
     except (CorruptBatch, UnsupportedCodec) as error:
         raise undecodable_error(header, error) from None
 
@@ -145,23 +138,6 @@ def check_stored(batch: Buffer, header: BatchHeader) -> None:
 def lacks_max_timestamp(header: BatchHeader) -> bool:
     """Return whether the header alone shows that the maximum timestamp is wrong."""
     return header.max_timestamp < max(header.base_timestamp, 0)
-
-
-def python_scan(body: Buffer, magic: int, count: int, keyed: bool) -> Scan:
-    """Check the structure of a produced batch's uncompressed body. Raises `CorruptBatch`."""
-    if magic != MAGIC:
-        return kafka_body.scan_body(body, count, keyed)
-    header = BatchHeader(0, 0, 0, MAGIC, 0, 0, count - 1, 0, 0, -1, -1, -1, count)
-    largest, keyless, first = -(2**63), array("i"), 0
-    # A small body skips `slice_body`, which may wait for the memory budget, because the event loop may be the caller.
-    with nullcontext(Slices(header, body)) if len(body) <= INLINE_BYTES else slice_body(header, body) as slices:
-        for _, columns, _ in slices:
-            largest = max(largest, max(columns.timestamps or (0,)))
-            if keyed and (columns.keys is None or None in columns.keys):
-                keys = columns.keys or [None] * len(columns.values)
-                keyless.extend([first + number for number, key in enumerate(keys) if key is None])
-            first += len(columns.values)
-    return Scan(largest, keyless)
 
 
 def has_linked_blocks(batch: Buffer, header: BatchHeader) -> bool:

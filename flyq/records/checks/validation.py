@@ -5,7 +5,6 @@ Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules
 
 from __future__ import annotations
 
-from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidBatch, RecordTooLarge, UnsupportedCodec
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_RECORDS_PER_BATCH
@@ -24,9 +23,6 @@ from flyq.records.header import (
     claimed_size,
 )
 
-if accelerator.ENABLED:
-    from flyq.records import _header
-
 _MAGIC_POSITION = 16
 
 
@@ -41,8 +37,6 @@ def check_produced(
     Raises `RecordTooLarge`, `CorruptBatch`, `InvalidBatch` or `UnsupportedCodec`; then nothing may be appended.
     """
     limit = max_batch_bytes if max_batch_bytes < MAX_BATCH_BYTES else MAX_BATCH_BYTES
-    if accelerator.ENABLED and (plain := _header.plain_batch_header(data, limit, magic, BatchHeader)):
-        return [(0, plain)]
     batches: list[tuple[int, BatchHeader]] = []
     position, end = 0, len(data)
     if not end:

@@ -6,18 +6,15 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from operator import attrgetter
-from typing import Any
+from typing import cast
 
-from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptBatch
+from flyq.records.decoding.sequence import RecordSequence
 from flyq.records.decoding.slices import Slices, body_in_place, open_slices
-from flyq.records.formats.compression import NONE
-from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, seal
+from flyq.records.header import BatchHeader
 from flyq.records.message import Headers, StoredRecord
 from flyq.records.reader import record_offsets
-
-if accelerator.ENABLED:
-    from flyq.records import _decode, _transcode
 
 
 @contextmanager
@@ -36,7 +33,7 @@ def open_range(
         if containing and not all(map(bytes(body).__contains__, containing)):
             yield (), len(body)
             return
-        if (records := _sequence(batch, header, body, offsets.start)) is not None:
+        if (records := _sequence(batch, body, offsets.start)) is not None:
             count = len(records)
             if offsets.stop < header.next_offset:
                 count = bisect_left(records, offsets.stop, key=attrgetter("offset"))
@@ -46,21 +43,14 @@ def open_range(
         yield _from_slices(slices, offsets, backwards), slices.size
 
 
-def _sequence(batch: Buffer, header: BatchHeader, body: Buffer, start: int) -> Sequence[StoredRecord] | None:
-    """Return the records from offset `start` on, or None if the accelerator does not accept the batch."""
-    if header.magic != MAGIC or header.codec:
-        if header.magic == MAGIC:
-            plain: bytearray | None = bytearray(HEADER_SIZE) + body
-        else:
-            plain = _transcode.to_native(body, header.record_count, header.last_offset_delta, HEADER_SIZE)
-        if plain is None:
-            return None
-        seal(plain, header._replace(magic=MAGIC), NONE)
-        batch = plain
-    record_type: Any = _stored_record
-    records: _decode.RecordSequence[StoredRecord] = _decode.RecordSequence(record_type, "", 0)
-    size, _ = records.load(memoryview(batch), start, 1, 0, False)
-    return records if size else None
+def _sequence(batch: Buffer, body: Buffer, start: int) -> Sequence[StoredRecord] | None:
+    """Return the records from offset `start` on, or None if the batch is malformed."""
+    records = RecordSequence(_stored_record, "", 0)
+    try:
+        records.load_one(batch, body, start)
+    except CorruptBatch:
+        return None
+    return cast("Sequence[StoredRecord]", records)
 
 
 def _stored_record(

@@ -15,20 +15,18 @@ from functools import partial
 from itertools import groupby
 from typing import NamedTuple, cast
 
-from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
-from flyq.model.limits import KIB, MAX_HEADER_PAIRS_PER_BATCH, MIB, SMALL_BODY_BYTES
+from flyq.model.limits import KIB, MIB, SMALL_BODY_BYTES
 from flyq.records.decoding import budget
 from flyq.records.decoding.bounded import open_body, small_body
-from flyq.records.formats import kafka_body
-from flyq.records.formats.body import Columns, decode_body
-from flyq.records.formats.layout import KafkaLayout, NativeLayout, RawRecord
-from flyq.records.header import CODEC_MASK, HEADER_SIZE, MAGIC, BatchHeader, check_batch, iter_headers
+from flyq.records.formats.body import Columns
+from flyq.records.formats.layout import Layout, RawRecord
+from flyq.records.formats.objects import decode_if_few_headers
+from flyq.records.header import CODEC_MASK, HEADER_SIZE, BatchHeader, check_batch, iter_headers
 from flyq.records.message import Headers, StoredRecord
 from flyq.records.reader import (
     check_decodable,
-    check_offsets,
     decode_plain,
     record_offsets,
     record_timestamps,
@@ -36,16 +34,12 @@ from flyq.records.reader import (
     undecodable_error,
 )
 
-if accelerator.ENABLED:
-    from flyq.records import _transcode
-
 SLICE_BYTES = 256 * KIB
 SLICE_RECORDS = 32_768
 PREFIX_BYTES = MIB + 4
 """How much of a long key or value is copied. Secondary indexes, lookups and pages of records never need more."""
 _MAX_UNBUDGETED_BYTES = 32 * KIB
 _MAX_UNSLICED_HEADERS = 65_536
-_PAIR = 0x82  # the first byte of a CBOR array with two items, such as a record header's name and value
 
 
 class Prefix(bytes):
@@ -91,7 +85,7 @@ class Slices:
     def __init__(self, header: BatchHeader, body: Buffer) -> None:
         """Validate the whole body, so that no caller acts on part of a malformed batch. Raises `CorruptBatch`."""
         self.size = len(body)
-        self.layout: KafkaLayout | NativeLayout | None = None
+        self.layout: Layout | None = None
         self.starts = [0]
         """The offset delta at which each slice begins."""
         self._header = header
@@ -99,15 +93,13 @@ class Slices:
         self._runs: list[range] = []
         if self._unsliced_columns is not None:
             return
-        self.layout = (NativeLayout if header.magic == MAGIC else KafkaLayout)(memoryview(body), header.record_count)
+        self.layout = Layout(header, body)
         count, start = header.record_count, 0
-        if isinstance(self.layout, NativeLayout) and not self.layout.has_offsets:
-            check_offsets(header, None)
         while start < count:
             ends = range(start + 1, min(start + SLICE_RECORDS, count) + 1)
             fitting = bisect_right(ends, self.layout.position(start) + SLICE_BYTES, key=self.layout.position)
             self._runs.append(range(start, start := start + max(fitting, 1)))
-        self._validate()
+        self.starts += [self.layout.record(run.start).offset for run in self._runs[1:]]
 
     def __len__(self) -> int:
         return len(self.starts)
@@ -123,8 +115,6 @@ class Slices:
         if self.layout.position(run.stop) - self.layout.position(run.start) <= SLICE_BYTES:
             return Slice(header, decode_plain(b"".join(self.layout.select([run])), header))
         raw = self.layout.record(run.start)
-        if not 0 <= raw.offset <= header.last_offset_delta:
-            raise CorruptBatch(f"offset delta {raw.offset} is outside the batch")
         columns = Columns(
             array("q", [raw.timestamp]),
             None if raw.key is None else [_field(raw.key)],
@@ -150,20 +140,6 @@ class Slices:
     def close(self) -> None:
         """Release the decoded records."""
         self._unsliced_columns = self.layout = None
-
-    def _validate(self) -> None:
-        previous, pairs = -1, 0
-        for number in range(len(self._runs)):
-            header, columns, _ = self[number]
-            offsets = columns.offsets or range(header.record_count)
-            if not previous < offsets[0] <= offsets[-1] <= header.last_offset_delta:
-                raise CorruptBatch("the offsets of the records are not increasing, or are outside the batch")
-            pairs += sum(map(len, filter(None, columns.headers or ())))
-            if pairs > MAX_HEADER_PAIRS_PER_BATCH:
-                raise CorruptBatch(f"the batch has more than {MAX_HEADER_PAIRS_PER_BATCH} headers")
-            if number:
-                self.starts.append(offsets[0])
-            previous = offsets[-1]
 
 
 @contextmanager
@@ -193,12 +169,11 @@ def slice_body(header: BatchHeader, body: Buffer) -> Iterator[Slices]:
 
 
 def body_in_place(batch: Buffer, header: BatchHeader) -> Buffer | None:
-    """Return the uncompressed body of exactly one CRC-verified batch, for the accelerator to read in place.
+    """Return the uncompressed body of exactly one CRC-verified batch, for a `Walker` to read in place.
 
-    Returns None if the caller must use `open_slices`: there is no accelerator, the batch needs the memory budget, or it
-    cannot be decompressed.
+    Returns None if the caller must use `open_slices`: the batch needs the memory budget, or it cannot be decompressed.
     """
-    if not accelerator.ENABLED or header.record_count > SLICE_RECORDS:
+    if header.record_count > SLICE_RECORDS:
         return None
     try:
         body = small_body(batch, header) if header.attributes & CODEC_MASK else batch[HEADER_SIZE:]
@@ -242,26 +217,12 @@ def offsets_and_timestamps(slices: Slices) -> Iterator[tuple[int, int]]:
 
 def _decode_whole(header: BatchHeader, body: Buffer) -> Columns | None:
     """Decode the body at once if that cannot use more memory than a slice can; otherwise return None."""
-    count, columns = header.record_count, None
-    if len(body) > SMALL_BODY_BYTES or count > SLICE_RECORDS:
+    if len(body) > SMALL_BODY_BYTES or header.record_count > SLICE_RECORDS:
         return None
     if len(body) <= SLICE_BYTES:
-        columns = decode_plain(body, header)
-    elif header.magic == MAGIC:
-        columns = _decode_if_few_headers(bytes(body), count)
-    elif accelerator.ENABLED:
-        native = _transcode.to_native(body, count, header.last_offset_delta, 0)
-        columns = None if native is None else _decode_if_few_headers(native, count)
-    elif len(body) <= MIB:  # a header takes under half as much memory to decode in Kafka's format as in CBOR
-        columns = kafka_body.decode_body(body, count, header.last_offset_delta)
-    if columns is not None:
-        check_offsets(header, columns.offsets)
-    return columns
-
-
-def _decode_if_few_headers(body: bytes | bytearray, count: int) -> Columns | None:
-    # Every header starts with the byte `_PAIR`, so counting that byte gives an upper bound for the number of headers.
-    return decode_body(body, count) if body.count(_PAIR) <= _MAX_UNSLICED_HEADERS else None
+        return decode_plain(body, header)
+    count, last_offset_delta = header.record_count, header.last_offset_delta
+    return decode_if_few_headers(body, header.magic, count, last_offset_delta, _MAX_UNSLICED_HEADERS)
 
 
 def _field(view: memoryview | None) -> bytes | None:

@@ -8,37 +8,27 @@ The body is one CBOR array `[timestamps, keys, values, headers, offsets]`:
 - headers: null or an array of (null or `[[name, value], ...]`)
 - offsets: null (consecutive offsets) or increasing little-endian i32 deltas from base_offset (a compacted batch)
 
-cbor2 encodes and decodes a whole column in one C call, which avoids a Python loop over the records.
+cbor2 encodes a whole column in one C call, which avoids a Python loop over the records. `walker.py` reads bodies.
 """
 
 from __future__ import annotations
 
-import io
 import struct
 import sys
 from array import array
 from collections.abc import Iterator, Sequence
-from itertools import pairwise, repeat
-from typing import Annotated, Any, cast
+from itertools import repeat
 
 import msgspec
 
 from flyq.host.filesystem import Buffer
-from flyq.model.cbor import array_length, decode, decode_next, encode
-from flyq.model.errors import CorruptBatch, MalformedCbor
-from flyq.model.limits import KIB, MAX_HEADERS_PER_RECORD
-from flyq.records.formats.header_scan import check_header_column
+from flyq.model.cbor import encode
 from flyq.records.message import Headers
 
-_BYTES_OR_NULL = {bytes, type(None)}
 _BYTES, ARRAY = 2, 4  # major types of CBOR
 _BODY_HEAD = b"\x85"  # CBOR head of a five-element array
 _NULL = 0xF6
-_I32_SIZE = 4
 _I64 = struct.Struct("<q")
-_MAX_UNSCANNED_BYTES = 256 * KIB
-"""A headers column up to this size is decoded without first calling `check_header_column`. That is safe because the
-decoded column takes at most 60 times its encoded size in memory."""
 
 
 class Columns(msgspec.Struct):
@@ -49,24 +39,6 @@ class Columns(msgspec.Struct):
     values: list[bytes | None]
     headers: list[Headers | None] | None
     offsets: array[int] | None
-
-
-_RecordHeaders = Annotated[tuple[tuple[str, bytes | None], ...], msgspec.Meta(max_length=MAX_HEADERS_PER_RECORD)]
-
-
-class _Body(msgspec.Struct, array_like=True):
-    """The column types, for msgspec to check without a Python loop."""
-
-    timestamps: bytes | None
-    keys: list[bytes | None] | None
-    values: list[bytes | None]
-    headers: list[_RecordHeaders | None] | None
-    offsets: bytes | None
-
-
-def _check_types(columns: object) -> _Body:
-    # Without `builtin_types`, msgspec would accept text where bytes are required, and decode it as Base64.
-    return msgspec.convert(columns, _Body, builtin_types=(bytes,))
 
 
 def encode_body(
@@ -138,67 +110,6 @@ class _Heads(dict[int, bytes]):
 BYTES_HEADS = _Heads()
 
 
-def decode_body(body: Buffer, record_count: int) -> Columns:
-    """Decode an uncompressed body of `record_count` records. Raises `CorruptBatch`.
-
-    Column lengths, nesting and header counts are limited, so that a small body cannot exhaust the reader's memory.
-    """
-    if not body or body[0] != _BODY_HEAD[0]:
-        raise CorruptBatch("a batch body must be an array of five columns")
-    if len(body) <= _MAX_UNSCANNED_BYTES and (columns := _decode_small_body(body, record_count)) is not None:
-        return columns
-    stream = io.BytesIO(body)
-    stream.seek(1)
-    try:
-        timestamps = _decode_column(body, stream, record_count, depth=0)
-        keys = _decode_column(body, stream, record_count, depth=1)
-        values = _decode_column(body, stream, record_count, depth=1)
-        if len(body) - stream.tell() > _MAX_UNSCANNED_BYTES + _I32_SIZE * record_count:
-            check_header_column(body, stream.tell(), record_count)
-        headers = _decode_column(body, stream, record_count, depth=3)
-        offsets = _decode_column(body, stream, record_count, depth=0)
-    except MalformedCbor as error:
-        raise CorruptBatch(f"a batch body is not valid: {error}") from None
-    if stream.tell() != len(body):
-        raise CorruptBatch(f"{len(body) - stream.tell()} bytes follow the columns of a batch body")
-    return Columns(
-        _unpack("timestamps", "q", timestamps, record_count),
-        None if keys is None else _check_byte_strings("keys", keys, record_count),
-        _check_byte_strings("values", values, record_count),
-        None if headers is None else _headers(headers, record_count),
-        _offsets(offsets, record_count),
-    )
-
-
-def _decode_small_body(body: Buffer, count: int) -> Columns | None:
-    """Decode all columns in one call. Return None if they must be decoded one by one to diagnose an error."""
-    try:
-        # `immutable` decodes arrays as tuples, which cost the garbage collector less than lists.
-        decoded = _check_types(decode(body, max_depth=4, immutable=True))
-    except (MalformedCbor, msgspec.ValidationError):
-        return None
-    keys, values, headers = decoded.keys, decoded.values, cast("list[Headers | None] | None", decoded.headers)
-    for column in (keys, values, headers):
-        if column is not None and len(column) != count:
-            return None
-    timestamps = None if decoded.timestamps is None else _unpack("timestamps", "q", decoded.timestamps, count)
-    return Columns(
-        timestamps, keys, values, headers, None if decoded.offsets is None else _offsets(decoded.offsets, count)
-    )
-
-
-def _decode_column(body: Buffer, stream: io.BytesIO, count: int, *, depth: int) -> Any:
-    """Decode the next column, nested at most `depth` arrays deep. Most columns are null and skip the decoder."""
-    position = stream.tell()
-    if position < len(body) and body[position] == _NULL:
-        stream.seek(position + 1)
-        return None
-    declared = array_length(body, position)
-    if declared is not None and (depth == 0 or declared != count):
-        raise CorruptBatch(f"a column declares {declared} entries, but the batch has {count} records")
-    return decode_next(stream, max_depth=max(depth, 1))
-
-
 def _pack(code: str, deltas: Sequence[int] | None) -> bytes | None:
     if deltas is None:
         return None
@@ -206,39 +117,3 @@ def _pack(code: str, deltas: Sequence[int] | None) -> bytes | None:
     if sys.byteorder == "big":
         column.byteswap()
     return column.tobytes()
-
-
-def _unpack(name: str, code: str, column: Any, count: int) -> array[int] | None:
-    if column is None:
-        return None
-    result: array[int] = array(code)
-    if type(column) is not bytes or len(column) != count * result.itemsize:
-        raise CorruptBatch(f"the {name} column does not contain {count} entries")
-    result.frombytes(column)
-    if sys.byteorder == "big":
-        result.byteswap()
-    return result
-
-
-def _check_byte_strings(name: str, column: Any, count: int) -> list[bytes | None]:
-    if type(column) is not list or len(column) != count:
-        raise CorruptBatch(f"the {name} column does not contain {count} entries")
-    if not set(map(type, column)) <= _BYTES_OR_NULL:
-        raise CorruptBatch(f"the {name} column must contain only byte strings and nulls")
-    return column
-
-
-def _offsets(column: Any, count: int) -> array[int] | None:
-    deltas = _unpack("offsets", "i", column, count)
-    if deltas is not None and any(a >= b for a, b in pairwise(deltas)):
-        raise CorruptBatch("the offsets column is not strictly increasing")
-    return deltas
-
-
-def _headers(column: Any, count: int) -> list[Headers | None]:
-    if type(column) is not list or len(column) != count:
-        raise CorruptBatch(f"the headers column does not contain {count} entries")
-    try:
-        return cast("list[Headers | None]", _check_types((None, None, [], column, None)).headers)
-    except msgspec.ValidationError:
-        raise CorruptBatch("the headers column must contain only [name, value] pairs") from None

@@ -18,8 +18,6 @@ from flyq.records.formats.compression import NONE, codec_name, codec_number, loa
 
 _LZ4, _SNAPPY, _ZSTD = map(codec_number, ("lz4", "snappy", "zstd"))
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
-_FRAME_MAGICS = {codec_number("gzip"): b"\x1f\x8b\x08", _LZ4: b"\x04\x22\x4d\x18", _ZSTD: _ZSTD_MAGIC}
-_SKIPPABLE_FRAME = b"\x2a\x4d\x18"  # bytes 1 to 3 of a frame that lz4 and zstd decoders ignore
 _GROWTH = 8
 _BUFFER_FULL = "failed to write whole buffer"  # matched by text: cramjam has one exception class for all errors
 
@@ -138,14 +136,3 @@ def _snappy_blocks(stored: memoryview) -> Iterator[memoryview]:
             raise ValueError("a block is empty or truncated")
         yield stored[start:position]
     raise ValueError(f"it has more than {_MAX_XERIAL_BLOCKS} blocks")
-
-
-def has_invalid_start(number: int, stored: Buffer) -> bool:
-    """Return whether no Kafka body with this codec starts like `stored`. That is true of a body in FlyQ's format."""
-    if number == NONE:
-        return not len(stored) or bool(stored[0] & 1)  # the first record has a negative length
-    if number == _SNAPPY:
-        # Raw snappy has no signature. In FlyQ's format its codec bits mean zstd, which follows a size prefix.
-        return stored[4:8] == _ZSTD_MAGIC
-    magic = _FRAME_MAGICS.get(number, b"")
-    return stored[: len(magic)] != magic and stored[1:4] != _SKIPPABLE_FRAME

@@ -7,7 +7,6 @@ from bisect import bisect_right
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.limits import (
@@ -19,14 +18,12 @@ from flyq.model.limits import (
     MIB,
     SMALL_BODY_BYTES,
 )
-from flyq.records.batch_scan import FLYQ_FORMAT, KAFKA_FORMAT, formats_in
+from flyq.records.batch_scan import FLYQ_FORMAT, KAFKA_FORMAT, MISLABELED, formats_in
 from flyq.records.decoding import budget
 from flyq.records.decoding.bounded import build_batch, open_body
 from flyq.records.decoding.slices import SLICE_RECORDS, Slices, open_slices
-from flyq.records.formats import kafka_body
 from flyq.records.formats.body import Columns, encode_body
 from flyq.records.formats.compression import NONE
-from flyq.records.formats.kafka_compression import has_invalid_start
 from flyq.records.formats.layout import RawRecord, kafka_pieces, native_pieces
 from flyq.records.header import (
     HEADER_SIZE,
@@ -38,9 +35,7 @@ from flyq.records.header import (
     seal,
 )
 from flyq.records.rewriting.rewrite import emptied_batch, with_body
-
-if accelerator.ENABLED:
-    from flyq.records import _transcode
+from flyq.records.rewriting.transcode import transcode, transcode_run
 
 RUN_BYTES = 8 * MIB
 """The output size at which `convert` may stop early.
@@ -79,17 +74,16 @@ def is_mislabeled(batch: memoryview, header: BatchHeader) -> bool:
 
     Some Kafka clients would skip such a batch, or stop at it without an error.
     """
-    is_kafka = header.magic == MAGIC_KAFKA and header.record_count > 0
-    return is_kafka and has_invalid_start(header.codec, batch[HEADER_SIZE:])
+    return header.magic == MAGIC_KAFKA and bool(formats_in(batch[: header.size]) & MISLABELED)
 
 
 def convert_run(data: memoryview, magic: int, max_bytes: int) -> tuple[int, Part] | None:
     """Give leading CRC-verified batches the format `magic`, with the same result as `convert` for each of them.
 
     Returns their stored size and one part of at most `max_bytes`. The run ends at a batch that is compressed, malformed
-    or larger than `SMALL_BATCH_BYTES`. Returns None if the run is empty, or without the accelerator.
+    or larger than `SMALL_BATCH_BYTES`. Returns None if the run is empty.
     """
-    if not accelerator.ENABLED or (run := _transcode.convert_run(data, magic, SMALL_BATCH_BYTES, max_bytes)) is None:
+    if (run := transcode_run(data, magic, SMALL_BATCH_BYTES, max_bytes)) is None:
         return None
     size, next_offset, converted, plain_size = run
     return size, Part(parse_header(data).base_offset, next_offset, converted, "", plain_size)
@@ -118,7 +112,7 @@ def convert(
     if not header.record_count:
         return [Part(first, next_offset, emptied_batch(target))]
     try:
-        if accelerator.ENABLED and (part := _convert_whole(batch, header, target)) and len(part.data) <= limit:
+        if (part := _convert_whole(batch, header, target)) and len(part.data) <= limit:
             return [part]
         with open_slices(batch, header) as slices:
             if slices.layout is None:  # the batch was small enough to decode whole
@@ -135,14 +129,14 @@ def _convert_whole(batch: Buffer, header: BatchHeader, target: BatchHeader) -> P
     """
     if header.codec == NONE and header.size <= SMALL_BODY_BYTES and header.record_count <= SLICE_RECORDS:
         # This needs no memory budget, and the contexts below would double the cost of a small batch.
-        return transcode_part(memoryview(batch)[HEADER_SIZE : header.size], target, NONE)
+        return _transcode_part(memoryview(batch)[HEADER_SIZE : header.size], target, NONE)
     with ExitStack() as stack:
         body = stack.enter_context(open_body(batch, header))
         if header.codec != NONE and len(body) > MEDIUM_BODY_BYTES:
             return None
         if len(body) > SMALL_BODY_BYTES or header.record_count > SLICE_RECORDS:
             stack.enter_context(budget.hold(budget.MEDIUM))
-        return transcode_part(body, target, header.codec)
+        return _transcode_part(body, target, header.codec)
 
 
 def _convert_slices(
@@ -184,10 +178,9 @@ def _encode_large_record(target: BatchHeader, record: RawRecord, codec: int, lim
     return Part(*span, b"", f"a record of {size} bytes does not fit into a batch of {limit} bytes", exceeds_format=True)
 
 
-def transcode_part(body: Buffer, target: BatchHeader, codec: int) -> Part | None:
-    """Convert an uncompressed body to the format of `target`. Return None if it is malformed or too large."""
-    transcode = _transcode.to_native if target.magic == MAGIC else _transcode.to_kafka
-    batch = transcode(body, target.record_count, target.last_offset_delta, HEADER_SIZE)
+def _transcode_part(body: Buffer, target: BatchHeader, codec: int) -> Part | None:
+    magic = MAGIC_KAFKA if target.magic == MAGIC else MAGIC
+    batch = transcode(body, magic, target.record_count, target.last_offset_delta, HEADER_SIZE)
     if batch is None or len(batch) > MAX_DECOMPRESSED_BYTES:
         return None
     if codec != NONE:
@@ -195,6 +188,14 @@ def transcode_part(body: Buffer, target: BatchHeader, codec: int) -> Part | None
     else:
         seal(batch, target, NONE)
     return Part(target.base_offset, target.next_offset, batch, "", len(body))
+
+
+def encode_kafka_body(columns: Columns, last_offset_delta: int) -> bytearray:
+    """Encode columns that are valid in FlyQ's format as an uncompressed body of Kafka's."""
+    native = encode_body(columns.timestamps, columns.keys, columns.values, columns.headers, columns.offsets)
+    if (body := transcode(native, MAGIC, len(columns.values), last_offset_delta)) is None:
+        raise CorruptBatch("the records do not match their batch header")
+    return body
 
 
 def _encode_parts(target: BatchHeader, columns: Columns, codec: int, limit: int) -> list[Part]:
@@ -213,7 +214,7 @@ def _encode_part(target: BatchHeader, columns: Columns, codec: int, limit: int) 
     span = target.base_offset, target.next_offset
     body: Buffer
     if target.magic != MAGIC:
-        body = kafka_body.encode_body(columns)
+        body = encode_kafka_body(columns, target.last_offset_delta)
     elif (max_headers := max(map(len, filter(None, columns.headers or ())), default=0)) > MAX_HEADERS_PER_RECORD:
         return Part(
             *span,

@@ -14,8 +14,8 @@ from flyq.records.decoding import budget
 from flyq.records.decoding.bounded import build_batch, open_body
 from flyq.records.decoding.slices import offsets_and_timestamps, slice_body
 from flyq.records.formats import compression
-from flyq.records.formats.layout import KafkaLayout, NativeLayout
-from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, iter_headers, seal
+from flyq.records.formats.layout import Layout
+from flyq.records.header import HEADER_SIZE, BatchHeader, iter_headers, seal
 from flyq.records.reader import check_decodable, undecodable_error
 
 _BATCH_OVERHEAD, _RECORD_OVERHEAD = 1_000, 20
@@ -35,7 +35,7 @@ class LocatedBatch(NamedTuple):
     offsets: Sequence[int]
     end: int
     whole: Buffer | None
-    layout: KafkaLayout | NativeLayout | None = None
+    layout: Layout | None = None
     memory: int = _BATCH_OVERHEAD
 
     def consecutive(self, offset: int) -> tuple[int, int]:
@@ -131,8 +131,8 @@ def _copy_part(large: LocatedBatch, offset: int) -> LocatedBatch:
     raise RecordTooLarge(f"the record at offset {offsets[0]} does not fit into a batch of its own")
 
 
-def _layout(header: BatchHeader, body: Buffer, count: int) -> KafkaLayout | NativeLayout:
-    return (NativeLayout if header.magic == MAGIC else KafkaLayout)(memoryview(body), count)
+def _layout(header: BatchHeader, body: Buffer, count: int) -> Layout:
+    return Layout(header if count == header.record_count else header._replace(record_count=count), body)
 
 
 def _shortened(header: BatchHeader, count: int, last_offset: int) -> BatchHeader:

@@ -12,7 +12,8 @@ from flyq.records.decoding.bounded import build_batch
 from flyq.records.decoding.slices import Slices, offsets_and_timestamps
 from flyq.records.formats.compression import codec_number
 from flyq.records.header import BatchHeader
-from flyq.records.rewriting.rewrite import filter_batch
+from flyq.records.reader import plain_body
+from flyq.records.rewriting.rewrite import filter_body
 
 
 def filter_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequence[int]) -> bytearray:
@@ -21,7 +22,7 @@ def filter_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequ
     `slices`, from `open_slices`, gives access to the batch's records in parts that are small enough to decode.
     """
     if slices.layout is None:  # the body was small enough to be decoded whole
-        return filter_batch(batch, header, slices[0].columns, list(kept))
+        return filter_body(header, plain_body(batch, header), _flags(header, kept))
     new_header = header._replace(record_count=len(kept), max_timestamp=_max_timestamp(header, slices, kept))
     for codec in (header.codec, codec_number("zstd")):
         if (result := build_batch(new_header, slices.layout.select(_Runs(kept)), codec)) is not None:
@@ -32,11 +33,16 @@ def filter_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequ
     )
 
 
-def _max_timestamp(header: BatchHeader, slices: Slices, kept: Sequence[int]) -> int:
-    wanted, largest = bytearray(header.record_count), 0
+def _flags(header: BatchHeader, kept: Sequence[int]) -> bytearray:
+    flags = bytearray(header.record_count)
     for number in kept:
-        wanted[number] = True
-    for _, timestamp in compress(offsets_and_timestamps(slices), wanted):
+        flags[number] = True
+    return flags
+
+
+def _max_timestamp(header: BatchHeader, slices: Slices, kept: Sequence[int]) -> int:
+    largest = 0
+    for _, timestamp in compress(offsets_and_timestamps(slices), _flags(header, kept)):
         # Keep the old maximum if a timestamp is invalid: Kafka records may have none (-1), and a delta may overflow.
         if not 0 <= timestamp < 2**63:
             return header.max_timestamp

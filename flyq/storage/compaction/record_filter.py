@@ -26,7 +26,8 @@ from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker, is_transactional_data, without_transaction
 from flyq.records.rewriting.rewrite import emptied_batch, filter_body
 from flyq.records.rewriting.slice_filter import filter_slices
-from flyq.storage.compaction.key_map import FilteredRun, KeyMap, Latest
+from flyq.storage.compaction.key_map import KeyMap, Latest
+from flyq.storage.compaction.run_filter import FilteredRun
 
 _MAX_HOLE_OFFSETS = 2**31 - 1
 
@@ -178,7 +179,7 @@ class CompactionFilter:
         return self._extend_hole(header)
 
     def _filter_in_place(self, header: BatchHeader, batch: memoryview) -> tuple[int, bytearray | None] | None:
-        """Like `_filter_decoded`, but return None if the accelerator cannot process the batch."""
+        """Like `_filter_decoded`, but return None if the batch is large or malformed."""
         body = body_in_place(batch, header)
         if body is None or (latest := self._key_map.latest_in_body(header, body)) is None:
             return None
@@ -186,8 +187,7 @@ class CompactionFilter:
         count = kept.count(1)
         if count in (0, header.record_count):
             return count, None
-        filtered = filter_body(header, body, kept)
-        return None if filtered is None else (count, filtered)
+        return count, filter_body(header, body, kept)
 
     def _filter_decoded(self, header: BatchHeader, batch: memoryview) -> tuple[int, bytearray | None]:
         """Return the number of records that are kept, and the new batch unless those are all or none."""

@@ -1,10 +1,11 @@
-"""The compiled loops of compaction, against the Python code that decodes a batch first."""
+"""Compaction in place, against the code that decodes a batch first."""
 
 from __future__ import annotations
 
+from contextlib import suppress
+from functools import partial
 from itertools import compress
 
-from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch
 from flyq.records.batch_scan import MAX_OFFSET, scan_run
 from flyq.records.builder import encode_batch, hole_batch
@@ -24,35 +25,35 @@ _SLOTS = 344  # just enough for 255 keys
 
 
 def compacted(data: bytes) -> None:
-    """The input is a record count, a last offset delta and a body. The accelerator may leave any body to Python."""
-    if len(data) < 2 or not data[0] or not accelerator.ENABLED:
+    """The input is a record count, a last offset delta and a body."""
+    if len(data) < 2 or not data[0]:
         return
     magic = MAGIC if data[2:3] == b"\x85" else MAGIC_KAFKA
     header, body = BatchHeader(7, 0, 0, magic, 0, 0, data[1], 5, 5, -1, -1, -1, data[0]), exact(data[2:])
     kept = bytearray(number % 3 != 1 for number in range(header.record_count))
     key_map = KeyMap(3, _SLOTS, _SALT)
     mapped, latest = key_map.put_body(header, body), key_map.latest_in_body(header, body)
-    filtered = filter_body(header, body, kept)
     assert mapped == (latest is not None)
-    keys = read_keys(exact(bytes(HEADER_SIZE) + body), header)
-    assert mapped == (keys is not None)
+    batch = exact(bytes(HEADER_SIZE) + body)
     if not mapped:
-        assert len(key_map) == 0 and filtered is None
-        return
-    try:
-        slices = Slices(header, body)
-    except CorruptBatch as error:
-        raise AssertionError("the accelerator accepted a malformed body") from error
+        assert len(key_map) == 0
+        for read in (partial(filter_body, header, body, kept), partial(read_keys, batch, header)):
+            with suppress(CorruptBatch):
+                read()
+                raise AssertionError("a malformed body was accepted")
+        Slices(header, body)
+        raise AssertionError("a valid body was refused")
+    filtered, keys, slices = filter_body(header, body, kept), read_keys(batch, header), Slices(header, body)
     records = list(slices.records())
     assert keys == [record.key for record in records if record.key is not None]
     newest = {record.key: record.offset for record in records if record.key is not None}
     assert (len(key_map), key_map.newest(list(newest))) == (len(newest), list(newest.values()))
     assert latest == key_map.latest_in_slice(slices[0])
-    assert filtered is None or list(read_records(filtered)) == list(compress(records, kept))
+    assert list(read_records(filtered)) == list(compress(records, kept))
 
 
 def _long_bodies() -> list[bytes]:
-    """Return bodies with more keys than are looked up together, and with keys of many lengths."""
+    """Return bodies with enough keys to release the GIL, and with keys of many lengths."""
     keys = [b"k" * (number % 9 * 15) for number in range(40)]
     native = encode_batch(list(range(40)), keys, [None, b"v"] * 20)
     kafka = convert(native, parse_header(native), MAGIC_KAFKA)[0].data
@@ -60,7 +61,7 @@ def _long_bodies() -> list[bytes]:
 
 
 def compacted_run(data: bytes) -> None:
-    """The input is batches, whose checksums do not matter here. The accelerator may stop at any of them."""
+    """The input is batches, whose checksums do not matter here. The loops may stop at any of them."""
     run, key_map, rules = exact(data), KeyMap(0, 16, _SALT), (4, {12}, {9})
     size, next_offset = key_map.put_run(run, MAX_OFFSET)
     assert scan_run(data[:size])[:2] == (size, next_offset) and len(key_map) <= key_map.capacity
@@ -68,16 +69,12 @@ def compacted_run(data: bytes) -> None:
     if (filtered := key_map.filter_run(run, 1000, *rules)) is None:
         return
     expired, protected, evicted = rules
-    python, written = CompactionFilter(key_map, 1000, expired, protected, evicted=evicted), []
+    one_by_one, written = CompactionFilter(key_map, 1000, expired, protected, evicted=evicted), []
     for position, header in iter_headers(data[: filtered.size]):
-        written += python.feed(header, memoryview(data)[position : position + header.size])
-    assert b"".join(part for part, _ in filtered.parts) == b"".join(out.data for out in (*written, *python.end()))
-    assert filtered[2:] == (
-        python.records_before,
-        python.records_after,
-        python.tombstone_horizon,
-        python.last_tombstone,
-    )
+        written += one_by_one.feed(header, memoryview(data)[position : position + header.size])
+    assert b"".join(part for part, _ in filtered.parts) == b"".join(out.data for out in (*written, *one_by_one.end()))
+    for name in ("records_before", "records_after", "tombstone_horizon", "last_tombstone"):
+        assert getattr(filtered, name) == getattr(one_by_one, name)
 
 
 def _runs() -> list[bytes]:
@@ -91,6 +88,6 @@ def _runs() -> list[bytes]:
 
 
 TARGETS = (
-    Target("compacted", compacted, [*BODIES, *_long_bodies()], allowed=()),
+    Target("compacted", compacted, [*BODIES, *_long_bodies()]),
     Target("compacted_run", compacted_run, _runs(), allowed=()),
 )

@@ -5,26 +5,25 @@ from __future__ import annotations
 from contextlib import suppress
 from unittest.mock import patch
 
-from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_HEADERS_PER_RECORD, MIB
-from flyq.records.checks.record_check import python_scan
 from flyq.records.checks.validation import check_produced
 from flyq.records.decoding import slices
 from flyq.records.formats import kafka_body, kafka_compression
-from flyq.records.formats.body import decode_body, encode_body
+from flyq.records.formats.body import encode_body
 from flyq.records.formats.compression import plain_size
-from flyq.records.formats.layout import python_record_starts
+from flyq.records.formats.layout import Layout
+from flyq.records.formats.objects import decode_body
+from flyq.records.formats.scan import Scan
 from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, BatchHeader, check_batch, parse_header
-from flyq.records.reader import decode_columns, decode_records, read_records
+from flyq.records.message import StoredRecord
+from flyq.records.reader import decode_records, read_records, stored_records
 from flyq.records.rewriting.conversion import convert
-from flyq.records.rewriting.rewrite import filter_batch
+from flyq.records.rewriting.transcode import transcode
 from tests.fuzz.target import Target, exact
 from tests.fuzz.targets.records import batches, seal_batches
 from tests.support.kafka.batches import checked_records
-
-if accelerator.ENABLED:
-    from flyq.records import _transcode
+from tests.support.kafka.bodies import aiokafka_records, body_header, cbor2_records, thinned
 
 
 def _is_small(data: bytes) -> bool:
@@ -56,71 +55,81 @@ def _produced(data: bytes) -> None:
         batch = checked_records(data[: found[0][1].size])
         header = check_batch(batch, 0, len(batch))
         assert header.max_timestamp >= 0
-        filtered = filter_batch(batch, header, decode_columns(batch, header), range(0, header.record_count, 2))
+        filtered = thinned(batch, header, range(0, header.record_count, 2))
         assert list(read_records(filtered)) == decode_records(batch, header)[::2]
 
 
+def _split(data: bytes) -> tuple[memoryview, int, int, int]:
+    """The input is a record count, a last offset delta and a body. Return the body, its format and those numbers."""
+    count, last = data[:2].ljust(2, b"\0")
+    return exact(data[2:]), MAGIC if data[2:3] == b"\x85" else MAGIC_KAFKA, count, last
+
+
+def _has_replaced_names(records: list[StoredRecord]) -> bool:
+    return any("\ufffd" in name for record in records for name, _ in record.headers)
+
+
+def _decoded(body: memoryview, magic: int, count: int, last: int) -> list[StoredRecord] | None:
+    """Return the records, which must equal those of cbor2 or aiokafka, or None if the body is malformed."""
+    records = None
+    with suppress(CorruptBatch):
+        records = stored_records(body_header(magic, count, last), decode_body(body, magic, count, last))
+    if magic == MAGIC:
+        assert records == cbor2_records(body, count, last)
+    elif records is not None and not _has_replaced_names(records):
+        assert records == aiokafka_records(body, count)
+    return records
+
+
 def transcoded(data: bytes) -> None:
-    """The input is a record count, a last offset delta and a body. Compiled results must equal those of Python."""
-    if len(data) < 2:
-        return
-    count, last, body = data[0], data[1], exact(data[2:])
-    native = _transcode.to_native(body, count, last, 0) if accelerator.ENABLED else None
-    kafka = _transcode.to_kafka(body, count, last, 0) if accelerator.ENABLED else None
-    try:
-        if data[2:3] == b"\x85":
-            expected = kafka_body.encode_body(decode_body(body, count))
-            assert native is None
-            assert kafka in (None, expected)
-        else:
-            c = kafka_body.decode_body(body, count, last)
-            assert kafka is None
-            assert native in (None, encode_body(c.timestamps, c.keys, c.values, c.headers, c.offsets))
-    except CorruptBatch:
-        assert native is kafka is None
-        raise
+    body, magic, count, last = _split(data)
+    records, result = _decoded(body, magic, count, last), transcode(body, magic, count, last)
+    if records is None:
+        assert result is None
+    elif magic == MAGIC:
+        assert aiokafka_records(result, count) == records
+    elif result is None:
+        assert _has_replaced_names(records)
+    else:
+        c = decode_body(body, magic, count, last)
+        assert result == encode_body(c.timestamps, c.keys, c.values, c.headers, c.offsets)
 
 
 def scanned(data: bytes) -> None:
-    """The input is as for `transcoded`. Both scans must agree, and accept only what readers can decode."""
-    if len(data) < 2 or not data[0]:
+    """The scan of a produced body accepts only what readers can decode, after its offsets are corrected."""
+    body, magic, count, last = _split(data)
+    if not count:
         return
-    count, keyed, body = data[0], bool(data[1] & 1), exact(data[2:])
-    magic = MAGIC if data[2:3] == b"\x85" else MAGIC_KAFKA
-    compiled = _transcode.scan(body, magic, count, keyed) if accelerator.ENABLED else None
+    keyed, records = bool(last & 1), _decoded(body, magic, count, count - 1)
     try:
-        found = python_scan(body, magic, count, keyed)
-    except CorruptBatch:
-        assert compiled is None
+        found = Scan(body, magic, count, keyed)
+    except CorruptBatch as error:
+        assert records is None or "varint is too long" in error.message
         raise
-    expected = found.largest_timestamp_delta if found.sequential and not found.keyless else None
-    if magic == MAGIC:
-        assert compiled in (expected, None)  # it leaves unusual encodings to Python
-        return
-    assert compiled == expected or not accelerator.ENABLED
-    columns = kafka_body.decode_body(b"".join(kafka_body.renumber_records(body, count)), count, count - 1)
-    assert found.largest_timestamp_delta == max(columns.timestamps or (0,))
-    assert list(found.keyless) == [n for n, key in enumerate(columns.keys or [None] * count) if keyed and key is None]
-    assert not found.sequential or columns == kafka_body.decode_body(body, count, count - 1)
+    assert found.is_sequential == (records is not None)
+    records = records or _decoded(exact(b"".join(kafka_body.renumber_records(body, count))), magic, count, count - 1)
+    assert found.largest_timestamp_delta == max(record.timestamp for record in records)
+    assert list(found.keyless) == [n for n, record in enumerate(records) if keyed and record.key is None]
 
 
 def located(data: bytes) -> None:
-    """The input is as for `transcoded`. Both implementations must find the same records."""
-    if len(data) < 2 or not data[0]:
-        return
-    body = memoryview(exact(data[2:]))
-    compiled = _transcode.record_starts(body, data[0]) if accelerator.ENABLED else None
+    """A layout finds the records that decoding finds."""
+    body, magic, count, last = _split(data)
+    records = _decoded(body, magic, count, last)
     try:
-        starts = python_record_starts(body, data[0])
+        layout = Layout(body_header(magic, count, last), body)
     except CorruptBatch:
-        assert compiled is None
+        assert records is None
         raise
-    assert (len(starts), starts[-1]) == (data[0] + 1, len(body))
-    assert compiled == starts.tobytes() or not accelerator.ENABLED
+    for number, record in enumerate(records):
+        raw = layout.record(number)
+        headers = tuple((str(name, "utf-8", "replace"), value) for name, value in raw.headers())
+        assert StoredRecord(raw.offset, raw.timestamp, raw.key, raw.value, headers) == record
+        assert _decoded(exact(b"".join(layout.select([range(number, number + 1)]))), magic, 1, last) == [record]
 
 
 def sliced(data: bytes) -> None:
-    """The input is as for `transcoded`. However a body is sliced, it gives the same records or is refused."""
+    """The input is as for `_split`. However a body is sliced, it gives the same records or is refused."""
     if len(data) < 2 or not data[0]:
         return
     magic = MAGIC if data[2:3] == b"\x85" else MAGIC_KAFKA
@@ -147,7 +156,7 @@ TARGETS = (
     Target("converted", _converted, _KAFKA + batches(), seal=seal_batches),
     Target("kafka_produced", _produced, _KAFKA[:5], seal=seal_batches),
     Target("transcoded", transcoded, BODIES),
-    Target("located", located, [body for body in BODIES if body[2:3] != b"\x85"]),
+    Target("located", located, BODIES),
     Target("sliced", sliced, BODIES),
     Target("scanned", scanned, [body for body in BODIES if body[0] == body[1] + 1]),
 )

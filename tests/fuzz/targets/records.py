@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import struct
 from typing import Any
-from unittest.mock import patch
 
 from fastcrc.crc32 import iscsi as crc32c
-from msgspec.structs import astuple
 
+from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.checks.validation import check_produced
 from flyq.records.decoding.slices import first_timestamp
-from flyq.records.formats import body
-from flyq.records.formats.body import decode_body, encode_body
+from flyq.records.formats.body import encode_body
 from flyq.records.formats.compression import compress, decompress, is_known, plain_size
-from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
-from flyq.records.reader import decode_columns, decode_records
-from flyq.records.rewriting.rewrite import filter_batch
-from tests.fuzz.target import CBOR, Target
+from flyq.records.formats.objects import decode_body
+from flyq.records.header import HEADER_SIZE, MAGIC, check_batch, iter_headers
+from flyq.records.reader import decode_records, stored_records
+from tests.fuzz.target import CBOR, Target, exact
 from tests.support.kafka.batches import checked_records
+from tests.support.kafka.bodies import body_header, cbor2_records, thinned
 
 
 def _client_batches(keys: list[Any]) -> list[bytes]:
@@ -67,16 +66,16 @@ def _headers(data: bytes) -> None:
 
 
 def _body(data: bytes) -> None:
-    count = int.from_bytes(data[:4], "big")
-    assert len(decode_body(data[4:], count).values) == count
-
-
-def _large_body(data: bytes) -> None:
-    """Decode column by column, as for a large body. The result must equal that of the path for small bodies."""
-    count = int.from_bytes(data[:4], "big")
-    with patch.object(body, "_MAX_UNSCANNED_BYTES", 0):
-        columns = decode_body(data[4:], count)
-    assert encode_body(*astuple(columns)) == encode_body(*astuple(decode_body(data[4:], count)))
+    """The input is a record count and a body, whose last offset delta is 9 unless the offsets are consecutive."""
+    count, body = int.from_bytes(data[:4], "big"), exact(data[4:])
+    last = count - 1 if data.endswith(b"\xf6") else 9
+    expected = cbor2_records(body, count, last) if count <= len(body) else None
+    try:
+        columns = decode_body(body, MAGIC, count, last)
+    except CorruptBatch:
+        assert expected is None
+        raise
+    assert stored_records(body_header(MAGIC, count, last), columns) == expected
 
 
 def _inflate(data: bytes) -> None:
@@ -91,10 +90,10 @@ def _filtered(data: bytes) -> None:
     header = check_batch(data, 0, len(data))
     if not header.record_count or plain_size(header.codec, data[HEADER_SIZE : header.size]) >= 1 << 20:
         return
-    columns = decode_columns(memoryview(data)[: header.size], header)
+    records = decode_records(data, header)
     kept = range(0, header.record_count, 2)
-    filtered = filter_batch(data, header, columns, kept)
-    assert len(decode_records(filtered, check_batch(filtered, 0, len(filtered)))) == len(kept)
+    filtered = thinned(data, header, kept)
+    assert decode_records(filtered, check_batch(filtered, 0, len(filtered))) == records[::2]
     first_timestamp(filtered, header.base_offset)
 
 
@@ -107,6 +106,5 @@ TARGETS = (
     Target("filtered", _filtered, batches(), seal=seal_batches, tree=_BODIES),
     Target("headers", _headers, batches(), seal=seal_batches),
     Target("body", _body, [b"\0\0\0\2" + _BODY], tree=CBOR._replace(offset=4)),
-    Target("large-body", _large_body, [b"\0\0\0\2" + _BODY], tree=CBOR._replace(offset=4)),
     Target("inflate", _inflate, [bytes([codec]) + compress(codec, b"abc" * 100) for codec in range(5)]),
 )

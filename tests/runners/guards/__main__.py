@@ -61,6 +61,8 @@ def main() -> int:
     guards = [guard for guard in GUARDS if any(text in str(guard) for text in arguments.only)]
     if not guards:
         sys.exit("--only selects no guard of tests/runners/guards/guards.toml")
+    if any(guard.is_compiled for guard in guards):
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"FLYQ_NO_EXTENSIONS": "1"})  # noqa: S606
     for guard in guards:
         switch.instrument(guard)
     if arguments.list:

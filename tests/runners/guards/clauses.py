@@ -37,6 +37,16 @@ class Guard(NamedTuple):
     def module(self) -> ModuleType:
         return importlib.import_module(self.path.removesuffix(".py").replace("/", "."))
 
+    @property
+    def is_compiled(self) -> bool:
+        """Whether the accelerator has replaced the module. Its functions then have no bytecode to mutate."""
+        return self.module.__file__.endswith(".so")
+
+    def definition(self) -> ast.Module:
+        """Return the function's source within its otherwise empty classes."""
+        source = Path(self.module.__file__).with_name(Path(self.path).name)
+        return _only_definition(_parse(str(source)), self.name)
+
     def function(self) -> FunctionType:
         """Raises `LookupError` unless the module itself defines the function."""
         try:
@@ -102,7 +112,7 @@ class Switch:
     def instrument(self, guard: Guard) -> None:
         """Add the guard's mutants. Replacing the code in place also affects the modules that imported the function."""
         function, filename = guard.function(), guard.module.__file__
-        tree = copy.deepcopy(_only_definition(_parse(filename), guard.name))
+        tree = copy.deepcopy(guard.definition())
         definition = next(node for node in ast.walk(tree) if isinstance(node, _Definition))
         _Rewriter(guard, definition, self.mutants).generic_visit(definition)
         module = compile(ast.fix_missing_locations(tree), filename, "exec")

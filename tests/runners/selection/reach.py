@@ -5,11 +5,12 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatch
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 
 from tests.runners.selection.outline import Outline, outline
 from tests.runners.selection.recorder import OPENED_SUFFIXES, slot
 
+_CHECKOUT = Path(__file__).resolve().parents[3]
 ALWAYS = "tests/architecture/"
 _NOT_RECORDED = ("tests/runners/selection/*", "tests/support/plugins/*")
 """They run around every test, and pytest imports some of them itself."""
@@ -40,6 +41,8 @@ def reach_of(old_texts: Mapping[str, str], sources: Mapping[str, str]) -> Reach:
         if not path.endswith(OPENED_SUFFIXES) or any(fnmatch(path, pattern) for pattern in _NOT_RECORDED):
             return Reach(prefixes={""})
         if path.endswith(".py"):
+            if (_CHECKOUT / path).with_suffix(".pxd").exists():  # calls of compiled code are not recorded
+                return Reach(prefixes={""})
             try:
                 search.compare(path, outline(old_text), outline(sources.get(path, "")))
             except (SyntaxError, ValueError):

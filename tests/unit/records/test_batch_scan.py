@@ -1,4 +1,4 @@
-"""Work on a run of batches has the same result as work on each batch, with and without the accelerator."""
+"""Work on a run of batches has the same result as work on each batch."""
 
 from __future__ import annotations
 
@@ -10,14 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flyq.host import accelerator
 from flyq.records import batch_scan
-from flyq.records.batch_scan import MAX_OFFSET, MISLABELED, python_scan_run, run_within, scan_run
+from flyq.records.batch_scan import MAX_OFFSET, MISLABELED, run_within, scan_run
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import CODEC_MASK, CONTROL, TRANSACTIONAL, parse_header
 from flyq.records.markers import marker_batch
 from flyq.records.rewriting.conversion import convert_run, is_mislabeled
-from tests.fuzz.targets.compiled import compare_run_conversion
+from tests.fuzz.targets.compiled import compare_run_conversion, expected_run
 from tests.support.kafka.batches import CODECS, changed, kafka_batch, sample
 
 NATIVE = [encode_batch([7, 9], [b"k", None], [bytes(200), None], codec=codec) for codec in range(5)]
@@ -61,31 +60,28 @@ def test_a_run_summarizes_its_batches(batches, flags):
         max(header.max_timestamp for header in headers),
     )
     unflagged = next((number for number, header in enumerate(headers) if header.attributes & flags), len(headers))
-    for enabled in {False, accelerator.ENABLED}:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(accelerator, "ENABLED", enabled)
-            assert batch_scan.run_size(data, flags) == sum(map(len, batches[:unflagged]))
-            assert batch_scan.count_batches(data, 4) == min(len(batches), 4)
-            assert batch_scan.formats_in(data) == python_scan_run(data).formats
+    assert batch_scan.run_size(data, flags) == sum(map(len, batches[:unflagged]))
+    assert batch_scan.count_batches(data, 4) == min(len(batches), 4)
+    assert batch_scan.formats_in(data) == expected_run(data)[4]
 
 
 @pytest.mark.slow
 @given(logs(ALL), st.data())
-def test_both_implementations_end_a_run_at_the_same_batch(batches, drawn):
+def test_a_run_ends_at_the_first_batch_that_breaks_a_condition(batches, drawn):
     data = bytearray().join(batches)
     start = sum(map(len, batches[: drawn.draw(st.integers(0, len(batches) - 1))]))
     data[min(start + drawn.draw(st.integers(0, 70)), len(data) - 1)] ^= drawn.draw(st.sampled_from([0, 1, 128]))
     expected, limits = st.sampled_from([None, 0]), st.just(MAX_OFFSET) | st.integers(-1, 12)
     arguments = drawn.draw(st.tuples(expected, limits, expected, st.booleans(), limits, FLAGS))
     for view in (memoryview(data), memoryview(data)[:-1]):
-        assert scan_run(view, *arguments) == python_scan_run(view, *arguments)
+        assert scan_run(view, *arguments) == expected_run(view, *arguments)
 
 
 @pytest.mark.slow
 @given(logs(UNCOMPRESSED), st.sampled_from(NATIVE[1:] + WRONG_MAGIC), st.integers(-1, 2000))
 def test_a_converted_run_equals_its_converted_batches(batches, refused, max_bytes):
     data = b"".join(batches)
-    assert compare_run_conversion(data + refused, 1 << 20) == len(data) * accelerator.ENABLED
+    assert compare_run_conversion(data + refused, 1 << 20) == len(data)
     assert compare_run_conversion(data, max_bytes) <= len(data)
 
 
@@ -109,8 +105,7 @@ def test_checksums_are_verified_at_every_size_and_alignment():
 )
 def test_a_run_ends_at_a_wrong_header_field(field, value):
     first, second = consecutive([NATIVE[0]] * 2)
-    for scan in (scan_run, python_scan_run):
-        assert scan(first + changed(second, **{field: value}), 0, epoch=0)[:3] == (len(first), 2, 1)
+    assert scan_run(first + changed(second, **{field: value}), 0, epoch=0)[:3] == (len(first), 2, 1)
 
 
 @pytest.mark.parametrize("magic", [2, 3])

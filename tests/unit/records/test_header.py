@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 
 import pytest
+from fastcrc.crc32 import iscsi as crc32c
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -21,6 +22,8 @@ from flyq.records.header import (
     stamp,
     stamp_producer,
 )
+from tests.fuzz.targets.compiled import compare_batch_check
+from tests.support.mutations import mutations
 
 
 def small_batch(count: int = 3, base_offset: int = 0) -> bytearray:
@@ -168,3 +171,10 @@ def test_a_producer_stamps_its_numbers(producer_id: int, epoch: int, sequence: i
     producer = (producer_id, epoch, sequence)
     assert batch == encode_batch([1000] * 3, None, [b"v0", b"v1", b"v2"], producer=producer)
     check_batch(batch, 0, len(batch))
+
+
+def test_a_damaged_batch_is_accepted_only_if_struct_and_fastcrc_find_it_valid() -> None:
+    for data in mutations(bytes(small_batch())):
+        compare_batch_check(data)
+        data[17:21] = crc32c(data[21:]).to_bytes(4, "big")
+        compare_batch_check(data)

@@ -12,7 +12,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch, InvalidBatch, UnsupportedCodec
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.checks.validation import check_produced
@@ -20,19 +19,20 @@ from flyq.records.decoding.slices import first_timestamp
 from flyq.records.formats import kafka_compression
 from flyq.records.formats.body import encode_body
 from flyq.records.formats.compression import codec_name, codec_number
-from flyq.records.formats.layout import KafkaLayout
+from flyq.records.formats.layout import Layout
 from flyq.records.header import CONTROL, HEADER_SIZE, HOLE, TRANSACTIONAL, check_batch, parse_header
 from flyq.records.message import StoredRecord
-from flyq.records.reader import decode_columns, read_records
+from flyq.records.reader import read_records
+from flyq.records.rewriting import conversion
 from flyq.records.rewriting.conversion import Part, convert
-from flyq.records.rewriting.rewrite import emptied_batch, filter_batch
+from flyq.records.rewriting.rewrite import emptied_batch
 from tests.fuzz.targets.kafka_records import BODIES, located, scanned, transcoded
 from tests.support.kafka.batches import CODECS, changed, checked_records, kafka_batch, kafka_records, sample
+from tests.support.kafka.bodies import body_header, thinned
 
 with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
     from kafka.record import MemoryRecords
 
-compiled = pytest.mark.skipif(not accelerator.ENABLED, reason="the accelerator is not in use")
 FIELD = st.none() | st.binary(max_size=30) | st.sampled_from([23, 24, 63, 64, 255, 256, 8192, 65535, 65536]).map(bytes)
 HEADERS = st.lists(st.tuples(st.text(max_size=5), FIELD), max_size=3).map(tuple)
 TIMESTAMP = st.just(5) | st.integers(-1, 2**62)
@@ -45,11 +45,11 @@ def record_lists(draw: st.DrawFn) -> list[StoredRecord]:
 
 
 def parts_of(batch: bytes, limit: int = 2**24) -> list[Part]:
-    """Convert with both implementations, which must agree."""
+    """Convert in place and through decoded columns, which must agree."""
     header = check_batch(batch, 0, len(batch))
     parts = convert(batch, header, 5 - header.magic, limit)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(accelerator, "ENABLED", False)
+        patch.setattr(conversion, "_convert_whole", lambda *_: None)
         assert [part[:4] for part in convert(batch, header, 5 - header.magic, limit)] == [part[:4] for part in parts]
     return parts
 
@@ -62,7 +62,7 @@ def other(batch: bytes) -> bytes:
 
 def filtered(batch: bytes, kept: list[int]) -> bytes:
     header = parse_header(batch)
-    return bytes(filter_batch(batch, header, decode_columns(batch, header), kept))
+    return bytes(thinned(batch, header, kept))
 
 
 @pytest.mark.slow
@@ -85,19 +85,7 @@ def test_conversion_keeps_records_and_header(records: list[StoredRecord], codec:
 
 
 @pytest.mark.slow
-@compiled
-@settings(max_examples=50, deadline=None)
-@given(record_lists())
-def test_the_compiled_module_handles_valid_bodies_itself(records: list[StoredRecord]) -> None:
-    from flyq.records._transcode import to_kafka, to_native
-
-    body, arguments = kafka_batch(records)[HEADER_SIZE:], (len(records), records[-1].offset, 0)
-    assert to_kafka(to_native(body, *arguments), *arguments) == body
-
-
-@pytest.mark.slow
-@compiled
-def test_both_implementations_agree_on_damaged_bodies() -> None:
+def test_damaged_bodies_are_refused_or_read_as_by_cbor2_and_aiokafka() -> None:
     for body in BODIES:
         for at, byte in product(range(len(body)), (0, 1, 2, 3, 0x40, 0x5B, 0x7F, 0x80, 0x9F, 0xF6, 0xFF)):
             for damaged in (body[:at], body[:at] + bytes([byte]) + body[at + 1 :]):
@@ -110,8 +98,8 @@ def test_both_implementations_agree_on_damaged_bodies() -> None:
 def test_records_with_lengths_of_any_width_are_located(sizes: tuple[int, ...]) -> None:
     records = [StoredRecord(offset, 0, None, bytes(size), ()) for offset, size in enumerate(sizes)]
     body = kafka_batch(records)[HEADER_SIZE:]
-    located(bytes([len(sizes), 0]) + body)
-    layout = KafkaLayout(memoryview(body), len(sizes))
+    located(bytes([len(sizes), len(sizes) - 1]) + body)
+    layout = Layout(body_header(2, len(sizes), len(sizes) - 1), body)
     assert [layout.record(number).value for number in range(len(sizes))] == [record.value for record in records]
 
 

@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.host import accelerator
 from flyq.model.limits import SMALL_BODY_BYTES
 from flyq.records.builder import encode_batch
 from flyq.records.decoding.keys import read_keys
@@ -20,7 +19,7 @@ from flyq.records.rewriting.conversion import convert
 def test_both_formats_give_the_keys_that_are_not_null(keys: list[bytes | None], codec: str) -> None:
     count = len(keys)
     native = encode_batch([1] * count, keys, [b"v" * 100] * count, [(("h", b"1"),)] * count, codec=codec_number(codec))
-    expected = [key for key in keys if key is not None] if accelerator.ENABLED else None
+    expected = [key for key in keys if key is not None]
     for batch in (native, convert(native, parse_header(native), MAGIC_KAFKA)[0].data):
         assert read_keys(batch, parse_header(batch)) == expected
 

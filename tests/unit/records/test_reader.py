@@ -14,7 +14,7 @@ from flyq.model.cbor import encode
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 from flyq.records.builder import encode_batch
-from flyq.records.formats.body import decode_body
+from flyq.records.formats.objects import decode_body
 from flyq.records.header import HEADER, BatchHeader, check_batch, computed_crc
 from flyq.records.reader import decode_columns, decode_records
 
@@ -141,7 +141,7 @@ def test_a_damaged_body_behind_a_valid_checksum_gives_a_typed_error(data: st.Dat
 @settings(deadline=None, max_examples=200)
 def test_decode_body_raises_only_corrupt_batch(body: bytes, count: int) -> None:
     with contextlib.suppress(CorruptBatch):
-        assert len(decode_body(body, count).values) == count
+        assert len(decode_body(body, 3, count, count - 1).values) == count
 
 
 def test_a_batch_without_records_decodes_to_none_whatever_its_body() -> None:

@@ -1,4 +1,4 @@
-"""Checking and correcting the records of produced batches, with and without the accelerator."""
+"""Checking and correcting the records of produced batches."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import cramjam
 import pytest
 from msgspec.structs import replace
 
-from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch, InvalidBatch, KeyRequired, RecordTooLarge
 from flyq.records.builder import encode_batch
 from flyq.records.checks.inline_check import InlineCheck
@@ -23,11 +22,6 @@ from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
 from flyq.records.rewriting.rewrite import with_body
 from tests.support.kafka.batches import CODECS, changed, checked_records, kafka_batch, kafka_records, sample
-
-
-@pytest.fixture(autouse=True, params=sorted({False, accelerator.ENABLED}), ids=lambda on: "compiled" if on else "pure")
-def implementation(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(accelerator, "ENABLED", request.param)
 
 
 def batch_of(magic: int, records: list[StoredRecord], codec: str = "none") -> bytes:
@@ -54,20 +48,21 @@ def record(fields: str) -> bytes:
 
 GOOD = record("00 00 00 01 0276 00")
 MALFORMED = [
-    (2, GOOD[:-2], 1, "record 0 of 1 is truncated"),
-    (2, GOOD, 2, "record 1 of 2 is truncated"),
-    (2, GOOD * 2, 1, "8 bytes follow the last record"),
-    (2, b"\x0c" + GOOD[1:], 1, "declares 6 bytes, but has 7"),
-    (2, GOOD + record("00 00 02 03 01 00"), 2, "record 1 is not valid: a field declares -2 bytes"),
-    (2, record("00 00 00 01 01 01"), 1, "declares -1 headers"),
+    (2, GOOD[:-2], 1, "record 0 of 1 is not valid: it is truncated"),
+    (2, GOOD, 2, "record 1 of 2 is not valid: it is truncated"),
+    (2, GOOD * 2, 1, "record 0 of 1 is not valid: other bytes follow"),
+    (2, b"\x0c" + GOOD[1:], 1, "truncated"),
+    (2, record("00 00 00 01 0276 00 00"), 1, "shorter than it declares"),
+    (2, GOOD + record("00 00 02 03 01 00"), 2, "record 1 of 2 is not valid: a length or count is negative"),
+    (2, record("00 00 00 01 01 01"), 1, "count is negative"),
     (2, record("00 00 00 01 01 02 01 01"), 1, "header name is null"),
     (2, b"\x12" + bytes.fromhex("00 00 00 01 01 02 00 02"), 1, "truncated"),
-    (2, record("00 00 808080808000 01 01 00"), 1, "exceeds 32 bits"),
-    (2, record("00 ffffffffffffffffff7f 00 01 01 00"), 1, "exceeds 64 bits"),
+    (2, record("00 00 808080808000 01 01 00"), 1, "varint is too long"),
+    (2, record("00 ffffffffffffffffff7f 00 01 01 00"), 1, "varint is too long"),
     (3, encode_body(None, None, [b"v"], None)[:-1], 1, "not valid"),
-    (3, encode_body(None, None, [b"v"], None) + b"\0", 1, "1 bytes follow"),
-    (3, encode_body(None, None, [b"v"], None), 2, "declares 1 entries"),
-    (3, encode_body(None, None, ["text"], None), 1, "only byte strings"),
+    (3, encode_body(None, None, [b"v"], None) + b"\0", 1, "other bytes follow"),
+    (3, encode_body(None, None, [b"v"], None), 2, "values column .* number of entries"),
+    (3, encode_body(None, None, ["text"], None), 1, "values column .* wrong type"),
     (3, encode_body([0], None, [b"v", b"w"], None), 2, "timestamps column"),
     (3, encode_body(None, None, [b"v"], [[("name", b"v")]]).replace(b"name", b"\xff" * 4), 1, "not valid"),
     (3, encode_body(None, None, [b"v"], [[("h", None)] * 1001]), 1, "headers"),

@@ -6,10 +6,10 @@ import pytest
 
 from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.formats import kafka_body
 from flyq.records.formats.compression import codec_number
 from flyq.records.header import MAGIC_KAFKA, parse_header
 from flyq.records.reader import decode_columns, read_records
+from flyq.records.rewriting.conversion import encode_kafka_body
 from flyq.records.rewriting.rewrite import with_body
 from flyq.records.rewriting.selection import locate_records
 
@@ -26,7 +26,7 @@ def test_selections_add_up_to_the_batch(kafka, codec, deltas, sizes):
     )  # fmt: skip
     header = parse_header(batch)
     if kafka:
-        body = kafka_body.encode_body(decode_columns(batch, header))
+        body = encode_kafka_body(decode_columns(batch, header), header.last_offset_delta)
         batch = with_body(header._replace(magic=MAGIC_KAFKA), body, codec)
     offset, found = 0, []
     while offset < header.next_offset:

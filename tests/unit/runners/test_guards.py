@@ -37,7 +37,7 @@ def is_complete(parts):
 
 
 def test_every_listed_guard_exists():
-    assert all(guard.function() for guard in GUARDS)
+    assert all(guard.definition() if guard.is_compiled else guard.function() for guard in GUARDS)
 
 
 @pytest.fixture

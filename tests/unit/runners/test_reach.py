@@ -90,7 +90,8 @@ def test_a_file_reaches_the_tests_that_opened_it(path):
 
 
 @pytest.mark.parametrize(
-    "path", ["pyproject.toml", "flyq/_wire.pyx", "deploy/values.yaml", "tests/support/plugins/tiers.py"]
+    "path",
+    ["pyproject.toml", "flyq/a.pxd", "flyq/records/header.py", "deploy/values.yaml", "tests/support/plugins/tiers.py"],
 )
 def test_a_file_whose_use_is_not_recorded_reaches_everything(path):
     assert reach_of({path: ""}, SOURCES).includes(TEST, set())

@@ -50,7 +50,7 @@ from flyq.remote.cache import Download
 from flyq.replica.readable import ReadablePartition, RemoteRead, StoredRead
 from flyq.secondary.search import Query, SearchResult
 
-RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
+RESPONSE_BYTES = accelerator.estimate(compiled=4 * MIB, interpreted=MIB)
 """Conversion for one response stops after about this many uncompressed bytes."""
 CACHE_BYTES = 16 * MIB
 CACHE_BATCHES = 4096
@@ -67,8 +67,8 @@ _MAX_WAITING_BYTES = 32 * MIB
 # Estimated costs in nanoseconds.
 _INLINE_BUDGET = 500_000
 _PART_COST = 10_000
-_BATCH_COST = 400 if accelerator.ENABLED else _PART_COST
-_BYTE_COST = 2 if accelerator.ENABLED else 200
+_BATCH_COST = accelerator.estimate(compiled=400, interpreted=2 * _PART_COST)
+_BYTE_COST = accelerator.estimate(compiled=2, interpreted=200)
 
 _Key: TypeAlias = tuple[PartitionId, int, int, int]
 _Batch: TypeAlias = tuple[BatchHeader, memoryview]

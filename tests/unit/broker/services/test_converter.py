@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.reads import converter
-from flyq.host import accelerator
 from flyq.model.errors import BrokerBusy, CorruptLog
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
@@ -52,8 +51,11 @@ def offsets(reply: Reply) -> list[int]:
     return [record.offset for record in read_records(data)]
 
 
-async def test_a_small_batch_is_converted_at_once_and_shared(handler: FetchHandler, partition: Any) -> None:
-    partition.append(batch(0, conversion.SMALL_BATCH_BYTES if accelerator.ENABLED else 200))  # too large for a run
+async def test_a_small_batch_is_converted_at_once_and_shared(
+    handler: FetchHandler, partition: Any, monkeypatch
+) -> None:
+    monkeypatch.setattr(converter, "_BYTE_COST", 2)  # as with the accelerator
+    partition.append(batch(0, conversion.SMALL_BATCH_BYTES))  # too large for a run
     assert offsets(fetch(handler)) == [0]
     assert fetch(handler).payload[0] is fetch(handler).payload[0]
 

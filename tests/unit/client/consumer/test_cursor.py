@@ -1,4 +1,4 @@
-"""Both cursors stop when membership may have changed, and report exactly what they returned."""
+"""A cursor stops when membership may have changed, and reports exactly what it returned."""
 
 from __future__ import annotations
 
@@ -9,10 +9,9 @@ from math import inf
 
 import pytest
 
-from flyq.client.consumer.cursor import Cursor, PythonCursor
+from flyq.client.consumer.cursor import Cursor
 from flyq.host.clock import boot_time
 
-pytestmark = pytest.mark.parametrize("kind", dict.fromkeys([PythonCursor, Cursor]))
 RECORDS = list(range(9))
 
 
@@ -31,37 +30,37 @@ def wait_until(deadline):
 
 @pytest.mark.parametrize("member", [None, Member()])
 @pytest.mark.parametrize("count", [0, 3, 7, 8])
-def test_stop(kind, member, count):
-    cursor = kind(RECORDS, 2, member, Member.view, inf)
+def test_stop(member, count):
+    cursor = Cursor(RECORDS, 2, member, Member.view, inf)
     records = iter(cursor)
     assert list(islice(records, count)) == RECORDS[2 : 2 + count]
     assert cursor.stop() == min(2 + count, 9)
     assert not list(records) and not list(cursor)
 
 
-def test_a_new_view_ends_the_iteration(kind):
-    cursor = kind(RECORDS, 0, member := Member(), member.view, inf)
+def test_a_new_view_ends_the_iteration():
+    cursor = Cursor(RECORDS, 0, member := Member(), member.view, inf)
     for _ in cursor:
         member.view = "another"
     assert cursor.stop() == 1
 
 
-def test_an_expired_session_ends_the_iteration(kind):
-    cursor = kind(RECORDS, 0, Member(), Member.view, until := boot_time() + 0.02)
+def test_an_expired_session_ends_the_iteration():
+    cursor = Cursor(RECORDS, 0, Member(), Member.view, until := boot_time() + 0.02)
     for _ in cursor:
         wait_until(until)
     assert cursor.stop() <= 1
 
 
-def test_each_slow_record_restarts_the_poll_interval(kind):
+def test_each_slow_record_restarts_the_poll_interval():
     requested = boot_time() - 0.001
-    for _ in kind(RECORDS, 0, member := Member(), member.view, inf):
+    for _ in Cursor(RECORDS, 0, member := Member(), member.view, inf):
         assert member.since >= requested
         wait_until((requested := boot_time()) + 0.002)
 
 
-def test_stop_from_another_thread(kind):
-    cursor = kind(list(range(500_000)), 0, Member(), Member.view, inf)
+def test_stop_from_another_thread():
+    cursor = Cursor(list(range(500_000)), 0, Member(), Member.view, inf)
     seen, started = [], threading.Event()
 
     def read():

@@ -102,11 +102,10 @@ async def test_returned_records_are_freed(run):
     assert [reference() for reference in references] == [None] * 3
 
 
-def test_the_compiled_cursor_does_not_copy_its_records():
-    compiled = pytest.importorskip("flyq.client.consumer._cursor")
+def test_a_cursor_does_not_copy_its_records():
     records = [{1}, {2}, last := {3}]
     before = sys.getrefcount(last)
-    cursors = [compiled.Cursor(records, at) for at in range(4)]
+    cursors = [Cursor(records, at) for at in range(4)]
     after = sys.getrefcount(last)
     assert after == before
     assert list(map(list, cursors)) == [records[at:] for at in range(4)]

@@ -1,4 +1,4 @@
-"""Both decoders return the encoded records, and agree on damaged input."""
+"""A run yields the encoded records, and ends at damage as decoding each batch does."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 
 from flyq import ConsumerRecord, TopicPartition
 from flyq.client.consumer.cursor import Cursor
-from flyq.client.consumer.decode import python_read_run, read_inline, read_run
+from flyq.client.consumer.decode import read_inline, read_run
 from flyq.client.settings import ConsumerSettings
-from flyq.host import accelerator
 from flyq.model.cbor import encode
 from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch, hole_batch
+from flyq.records.formats.body import encode_body
 from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, parse_header
 from flyq.records.rewriting.conversion import convert
-from tests.fuzz.targets.compiled import compare_decoders, compare_scans, consume
+from tests.fuzz.targets.compiled import compare_decoders, compare_scans, consume, read_one_batch
 from tests.fuzz.targets.records import seal_batches
 from tests.support.kafka.batches import CODECS, changed, kafka_batch, sample
 
@@ -26,8 +26,6 @@ TP = TopicPartition("t", 1)
 BYTES = st.none() | st.binary(max_size=30) | st.sampled_from([bytes(255), bytes(256)])
 HEADERS = st.lists(st.tuples(st.text("aé", max_size=2), BYTES), max_size=3).map(tuple)
 ROWS = st.lists(st.tuples(st.integers(0, 2**50), BYTES, BYTES, HEADERS), max_size=4)
-needs_accelerator = pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
-both = pytest.mark.parametrize("read", dict.fromkeys([python_read_run, read_run]))
 
 
 @st.composite
@@ -61,10 +59,10 @@ def logs(draw, mixed=False):
 def test_valid_batches(log, offset, limit):
     batches, records, end = log
     data = memoryview(b"".join(batches))
-    for read in (python_read_run, read_run):
+    for read in (read_one_batch, read_run):
         assert consume(read, data, offset, limit, True) == [*(r for r in records if r.offset >= offset), end]
     found, size, _ = read_run(TP, data, 0, 100, ConsumerSettings())
-    assert size == len(data) and isinstance(found, list) != accelerator.ENABLED, "valid input needs no fallback"
+    assert size == len(data)
     assert found[1:-1] == records[1:-1]
     assert list(Cursor(found, 1)) == records[1:]
 
@@ -75,12 +73,11 @@ def test_valid_batches(log, offset, limit):
 def test_valid_batches_of_both_formats(log, offset, limit):
     batches, records, end = log
     expected = [*(r for r in records if r.offset >= offset), end]
-    for read in (python_read_run, read_run):
+    for read in (read_one_batch, read_run):
         assert consume(read, memoryview(b"".join(batches)), offset, limit, True) == expected
 
 
 @pytest.mark.slow
-@needs_accelerator
 @settings(deadline=None)
 @given(logs() | logs(mixed=True), st.randoms(use_true_random=True))
 def test_damaged_batches(log, random):
@@ -96,60 +93,61 @@ def test_damaged_batches(log, random):
             compare_decoders(b"".join(batches))
 
 
-@both
 @pytest.mark.parametrize(
     "headers", [[["a", "AAAA"]], [[b"a", b""]], [[None, b""]], [["a"]], [["a", b"", b""]], [["a", None]] * 1001, b""]
 )
-def test_records_before_an_invalid_batch_are_returned(read, headers):
+def test_records_before_an_invalid_batch_are_returned(headers):
     good = bytes(encode_batch([1], None, [b"v"]))
     bad = seal_batches(good[:HEADER_SIZE] + encode([None, None, [b"v"], [headers], None]))
-    record, offset, (kind, message, _) = consume(read, memoryview(good + bad + good), 0, 9, True)
+    record, offset, (kind, message, _) = consume(read_run, memoryview(good + bad + good), 0, 9, True)
     assert (record.value, offset, kind) == (b"v", 1, CorruptBatch) and "headers column" in message
 
 
-@both
-def test_one_call_decompresses_a_bounded_amount(read):
+def test_one_call_decompresses_a_bounded_amount():
     tiny, small, large = (bytes(encode_batch([1], None, [bytes(size)], codec=2)) for size in (1, 100_000, 300_000))
     for data, count in ((tiny * 300, 256), (small * 9, 2), (small + large, 1), (large * 2, 1)):
-        assert len(read(TP, memoryview(data), 0, 1000, ConsumerSettings())[0]) == count
+        assert len(read_run(TP, memoryview(data), 0, 1000, ConsumerSettings())[0]) == count
     with pytest.raises(CorruptBatch, match="max_decompressed_bytes"):
-        read(TP, memoryview(small), 0, 100, ConsumerSettings(max_decompressed_bytes=99_999))
+        read_run(TP, memoryview(small), 0, 100, ConsumerSettings(max_decompressed_bytes=99_999))
 
 
-@both
 @pytest.mark.parametrize("codec", ["gzip", "snappy", "lz4", "zstd"])
-def test_compressed_kafka_batches_as_a_released_broker_sends_them_to_workers(read, codec):
+def test_compressed_kafka_batches_as_a_released_broker_sends_them_to_workers(codec):
     data = memoryview(kafka_batch(sample(50), codec))
-    assert [r.value for r in read(TP, data, 0, 100, ConsumerSettings())[0]] == [r.value for r in sample(50)]
+    assert [r.value for r in read_run(TP, data, 0, 100, ConsumerSettings())[0]] == [r.value for r in sample(50)]
     with pytest.raises(CorruptBatch, match="to more than max_decompressed_bytes=2000"):
-        read(TP, data, 0, 100, ConsumerSettings(max_decompressed_bytes=2000))
+        read_run(TP, data, 0, 100, ConsumerSettings(max_decompressed_bytes=2000))
 
 
-@needs_accelerator
 def test_small_kafka_batches_of_every_codec_are_decoded_together_without_a_thread():
     batches = [kafka_batch(sample(5), codec, base_offset=5 * n) for n, codec in enumerate(CODECS[::-1] * 2)]
     data = memoryview(b"".join(batches))
     found, size, next_offset = read_inline(TP, data, 2, 1000, ConsumerSettings())
-    assert not isinstance(found, list), "valid input needs no fallback"
     assert ([r.offset for r in found], size, next_offset) == (list(range(2, 50)), len(data), 50)
     assert read_inline(TP, data, 0, 6, ConsumerSettings())[1:] == (len(batches[0] + batches[1]), 10)
 
 
-@needs_accelerator
 def test_the_event_loop_decompresses_a_bounded_amount_of_kafka_batches():
     small, large = (kafka_batch(sample(count), "zstd") for count in (800, 3000))
     assert len(read_inline(TP, memoryview(small * 9), 0, 10_000, ConsumerSettings())[0]) == 1600
     assert len(read_inline(TP, memoryview(small + large), 0, 10_000, ConsumerSettings())[0]) == 800
     assert read_inline(TP, memoryview(large), 0, 10_000, ConsumerSettings()) is None
     found = read_run(TP, memoryview(large * 2), 0, 10_000, ConsumerSettings())[0]
-    assert len(found) == 3000 and not isinstance(found, list)
+    assert len(found) == 3000
 
 
-@both
 @pytest.mark.parametrize("codec", ["none", "zstd"])
-def test_a_kafka_batch_with_a_wrong_checksum_ends_the_run(read, codec):
+def test_a_kafka_batch_with_a_wrong_checksum_ends_the_run(codec):
     good = kafka_batch(sample(2), codec)
     bad = bytearray(changed(good, base_offset=2))
     bad[30] ^= 1  # a timestamp, so that only the checksum shows it
-    *records, offset, (kind, message, _) = consume(read, memoryview(good + bad), 0, 9, True)
+    *records, offset, (kind, message, _) = consume(read_run, memoryview(good + bad), 0, 9, True)
     assert (len(records), offset, kind) == (2, 2, CorruptBatch) and "checksum mismatch" in message
+
+
+@pytest.mark.parametrize(("base", "delta"), [(2**63 - 1, 2**63 - 1), (-(2**63), -1), (5, -(2**63)), (2**62, 2**62)])
+def test_a_timestamp_beyond_64_bits_does_not_wrap(base, delta):
+    body = encode_body([0, delta], None, [b"a", b"b"], None)
+    batch = changed(encode_batch([9, 9], None, [b"", b""]), body, base_timestamp=base)
+    found = read_run(TP, memoryview(batch), 0, 9, ConsumerSettings())[0]
+    assert [record.timestamp for record in found] == [base, base + delta]

@@ -11,10 +11,11 @@ from hypothesis import strategies as st
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import HOLE, check_batch, parse_header
 from flyq.records.message import StoredRecord
-from flyq.records.reader import decode_columns, decode_records
-from flyq.records.rewriting.rewrite import emptied_batch, filter_batch
+from flyq.records.reader import decode_records
+from flyq.records.rewriting.rewrite import emptied_batch
 from flyq.storage.compaction.key_map import KeyMap
 from flyq.storage.compaction.record_filter import CompactionFilter, OutputBatch
+from tests.support.kafka.bodies import thinned
 
 SALT = bytes(16)
 KEYS = st.sampled_from([b"a", b"b", b"a long key of some bytes", None])
@@ -177,7 +178,7 @@ def test_a_thinned_batch_keeps_its_header_fields() -> None:
             codec=codec, base_offset=40, leader_epoch=3, producer=(7, 2, 11),
         )  # fmt: skip
         header = parse_header(data)
-        thin = filter_batch(data, header, decode_columns(data, header), [1, 2])
+        thin = thinned(data, header, [1, 2])
         new = check_batch(thin, 0, len(thin))
         assert decode_records(thin, new) == [StoredRecord(41, 9, b"b", None, ()), StoredRecord(42, 7, None, b"3", ())]
         assert (new.base_offset, new.last_offset_delta, new.leader_epoch, new.codec) == (40, 2, 3, codec)

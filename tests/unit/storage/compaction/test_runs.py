@@ -1,4 +1,4 @@
-"""Compacting runs with the accelerator writes the same files as compacting one batch at a time in Python."""
+"""Compacting runs in place writes the same files as decoding and compacting one batch at a time."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from flyq.host import accelerator
 from flyq.model.errors import CorruptLog
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.decoding.slices import SMALL_BODY_BYTES
@@ -19,14 +18,13 @@ from flyq.records.markers import marker_batch
 from flyq.records.rewriting.conversion import convert
 from flyq.storage.compaction import cleaner, record_filter
 from flyq.storage.compaction.cleaner import CompactionPass
+from flyq.storage.compaction.key_map import KeyMap
 from flyq.storage.compaction.record_filter import CompactionFilter
 from flyq.storage.log.log import Log
 from tests.support.clock import ManualClock
 from tests.support.kafka.batches import changed
 from tests.support.storage.compacted_log import CONFIG, DIRECTORY, IDENTITY, NOW, append, begin, compact
 from tests.support.storage.sim_filesystem import SimFileSystem
-
-pytestmark = pytest.mark.skipif(not accelerator.ENABLED, reason="the accelerator is not in use")
 
 
 def new_log(**config: object) -> tuple[SimFileSystem, Log]:
@@ -103,12 +101,18 @@ def history(seed: int) -> list[object]:
 @given(st.integers(0, 2**32), st.sampled_from([cleaner.MAX_RUN_BATCHES, 7]))
 def test_segments_and_indexes_are_identical(seed: int, run_batches: int) -> None:
     with patch.object(cleaner, "MAX_RUN_BATCHES", run_batches):
-        compiled = history(seed)
-    with patch.object(cleaner, "MAX_RUN_BATCHES", 1), patch.object(accelerator, "ENABLED", False):
-        assert compiled == history(seed)
+        in_runs = history(seed)
+    with (
+        patch.object(cleaner, "MAX_RUN_BATCHES", 1),
+        patch.object(cleaner, "body_in_place", return_value=None),
+        patch.object(record_filter, "body_in_place", return_value=None),
+        patch.object(KeyMap, "put_run", return_value=(0, 0)),
+        patch.object(KeyMap, "filter_run", return_value=None),
+    ):
+        assert in_runs == history(seed)
 
 
-def test_python_visits_no_ordinary_batch_tombstone_or_hole() -> None:
+def test_ordinary_batches_tombstones_and_holes_are_not_visited_one_by_one() -> None:
     _, log = new_log()
     with (
         patch.object(CompactionFilter, "feed", side_effect=AssertionError),

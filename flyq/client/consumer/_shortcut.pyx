@@ -1,13 +1,10 @@
-# cython: auto_pickle=False
-"""The compiled version of `cursor.PythonCursor`, and a faster `async for` over cursors."""
+"""An asynchronous iterator that takes records from a cursor without resuming its generator."""
 
 cimport cython
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
-from posix.time cimport clock_gettime, timespec
 
-from flyq.host.clock import BOOT_CLOCK
-from flyq.records._decode import RecordSequence
+from flyq.client.consumer.cursor cimport Cursor
 
 cdef extern from *:
     """
@@ -29,66 +26,10 @@ cdef extern from *:
     int PyIter_Send(object iterator, object value, PyObject** result) except -1
     enum: PYGEN_RETURN
 
-cdef int CLOCK = BOOT_CLOCK
-cdef double REPORT_SECONDS = 0.001
-
-
-cdef inline double monotonic() except -1:
-    cdef timespec time
-    if clock_gettime(CLOCK, &time):
-        raise OSError("cannot read the system clock")
-    return time.tv_sec + time.tv_nsec * 1e-9
-
-
-@cython.final
-cdef class Cursor:
-    cdef object records, member, view
-    cdef Py_ssize_t at, end
-    cdef double until, report_at
-
-    def __cinit__(self, records, Py_ssize_t at, member=None, view=None, double until=0.0):
-        if type(records) is RecordSequence:
-            self.records = records.iterate_from(at)
-        else:
-            # Start the list's iterator at `at`. A slice would be slow where each record needs a new cursor.
-            self.records = iter(records)
-            self.records.__setstate__(at)
-        self.at, self.end = at, len(records)
-        self.member, self.view, self.until = member, view, until
-
-    def __iter__(self):
-        return self
-
-    def __next__(self):
-        if not self.advance():
-            raise StopIteration
-        return next(self.records)
-
-    cdef inline bint advance(self) except -1:
-        """Count the next record as yielded, or return False if the iteration must stop."""
-        cdef double now
-        if self.member is not None and self.at < self.end:
-            now = monotonic()
-            if now >= self.report_at:
-                self.report_at = now + REPORT_SECONDS
-                self.member.mark_busy(now)  # reports progress, which restarts the `max_poll_interval_ms` timer
-                now = monotonic()
-            if self.member.view is not self.view or now >= self.until:
-                return False
-        # No Python code runs between the check and the increment, so no other thread can call `stop` there.
-        if self.at >= self.end:
-            return False
-        self.at += 1
-        return True
-
-    def stop(self):
-        self.end = 0
-        return self.at
-
 
 @cython.final
 cdef class Shortcut:
-    """See `cursor.with_shortcut`."""
+    """See `shortcut.with_shortcut`."""
 
     cdef object generator, __weakref__
     cdef list current
@@ -169,8 +110,8 @@ cdef int send_step(Step step, value, PyObject** result) except -1:
     result[0] = NULL
     if step.source is not None and step.source.current:
         cursor = <Cursor?>step.source.current[0]
-        if cursor.advance():
-            record = next(cursor.records)
+        record = cursor.take()
+        if record is not None:
             step.source = None
             Py_INCREF(record)
             result[0] = <PyObject*>record

@@ -1,3 +1,0 @@
-from flyq.host.filesystem import Buffer
-
-def keys_in(body: Buffer, magic: int, count: int, last_offset_delta: int) -> list[bytes] | None: ...
