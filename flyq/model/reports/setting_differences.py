@@ -49,6 +49,18 @@ def setting_differences(brokers: Mapping[int, DescribeBrokerResponse]) -> Settin
     return SettingDifferences(observation, advice)
 
 
+def settings_set_nowhere(brokers: Mapping[int, DescribeBrokerResponse]) -> SettingDifferences | None:
+    """Describe the settings that all brokers omit, and for which they keep the same earlier value, or return None."""
+    first, *others = [response.settings for response in brokers.values() if response.settings] or [{}]
+    kept = [
+        f"{key} is {'not set, but not at its default' if it.value is None else _text(key, it)}"
+        for key, it in first.items()
+        if it.inherited and all(key in other and _identity(other[key]) == _identity(it) for other in others)
+    ]
+    advice = "set it on every broker, to the value in effect or to the default, and restart them one at a time"
+    return SettingDifferences("; ".join(kept), advice) if kept else None
+
+
 def oauth_differences(brokers: Mapping[int, DescribeBrokerResponse]) -> dict[str, list[str]]:
     """Return the differences between the `[oauth]` sections of each issuer. The list is empty if there is none."""
     by_issuer: dict[str, dict[int, OAuthInfo]] = {}

@@ -128,7 +128,7 @@ TARGETS = (
     Target(
         "peer-retention",
         retention_defaults._parse_response,
-        [encode([True, {"retention.ms": "-1", "offsets.retention.ms": "5"}])],
+        [encode([True, {"retention.ms": "-1", "offsets.retention.ms": "5"}, {}, {}, [[2, 1, {}]]])],
         allowed=(FlyqError, msgspec.ValidationError),
         tree=CBOR,
     ),

@@ -196,3 +196,26 @@ async def test_a_broker_that_missed_a_longer_retention_keeps_the_records(tmp_pat
                 await producer.send_and_wait(topic, bytes(3000), partition=number % PARTITIONS, timestamp=ten_days_ago)
         await cluster.until(week_has_expired, "retention has run on every broker")
         assert len(await keys_of(client)) == 5 * PARTITIONS
+
+
+@pytest.mark.slow
+async def test_retention_resumes_once_another_brokers_setting_is_undone(tmp_path):
+    async with ProcessCluster(tmp_path, 3, {"FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS": "100"}, shim=False) as cluster:
+        client, (mistaken, *others) = await cluster.client(), cluster.nodes.values()
+        configs = {"segment.bytes": 4096, "retention.bytes": 4096}
+        await client.admin.create_topics({"t": {"num_partitions": PARTITIONS, "configs": configs}})
+        await cluster.in_sync()
+        for policy, logged in (("compact", "takes another broker's value"), ("delete", "no longer follows")):
+            assert await mistaken.stop() == 0
+            await mistaken.start(FLYQ_LOG__CLEANUP_POLICY=policy)
+            await cluster.until(lambda text=logged: all(text in node.log.read_text() for node in others), logged)
+        await lead_one_partition_each(cluster, client.admin)
+        async with client.producer() as producer:
+            for number in range(5 * PARTITIONS):
+                await producer.send_and_wait("t", bytes(3000), partition=number % PARTITIONS)
+
+        async def has_deleted():
+            starts = await client.admin.list_offsets(dict.fromkeys(await cluster.partitions(), -2))
+            return all(start.offset for start in starts.values())
+
+        await cluster.until(has_deleted, "every leader applies the topic's limit")

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -11,9 +12,11 @@ from flyq.broker.retention_defaults import RetentionDefaults
 from flyq.broker.settings import BrokerSettings
 from flyq.model import cbor
 from flyq.model.errors import BrokerUnreachable
+from flyq.storage.files.checked_file import read_checked, write_checked
 from tests.support.storage.sim_filesystem import SimFileSystem
 
 WEEK, MONTH = "604800000", "2592000000"
+SIZE = "retention.bytes"
 AGE, POLICY, STRATEGY, OFFSETS = "retention.ms", "cleanup.policy", "retention.strategy", "offsets.retention.ms"
 
 
@@ -24,7 +27,10 @@ def without_pauses(monkeypatch):
 
 
 class Others:
-    """Brokers 2 and up. Each gives its responses in turn and repeats the last; None means that it is unreachable."""
+    """Brokers 2 and up, which respond as 0.11.0 does.
+
+    Each gives its responses in turn and repeats the last; None means that it is unreachable.
+    """
 
     def __init__(self, *responses):
         self.responses = dict(enumerate(responses, 2))
@@ -88,7 +94,7 @@ async def test_a_retention_of_offsets_that_is_removed_returns_to_the_default(oth
 async def test_a_taken_retention_of_offsets_ends_when_no_broker_sets_it(has_left):
     fs, others = SimFileSystem(1), running({OFFSETS: MONTH})
     defaults = await started(fs, others)
-    body, _ = await defaults.respond(2, b"", memoryview(b""))
+    body, _ = await defaults.respond(2, cbor.encode([]), memoryview(b""))
     assert cbor.decode(body) == [True, {OFFSETS: WEEK}], "otherwise brokers would keep it alive for each other"
     others.responses[2] = [(True, {OFFSETS: WEEK})]
     others.brokers[2].incarnation = 2
@@ -98,10 +104,11 @@ async def test_a_taken_retention_of_offsets_ends_when_no_broker_sets_it(has_left
     assert defaults.offsets_retention_ms == await offsets_ms(fs, others) == int(WEEK)
 
 
-async def test_the_longest_retention_is_taken_and_remembered():
+async def test_the_longest_current_retention_is_taken():
     fs = SimFileSystem(1)
-    assert await start(fs, [{}, {AGE: MONTH}]) == await start(fs, [{}, {}]) == {AGE: MONTH}
-    assert await start(fs, [{AGE: "-1"}, {AGE: MONTH}]) == await start(fs, [{AGE: MONTH}]) == {AGE: "-1"}
+    assert await start(fs, [{AGE: "-1"}, {AGE: MONTH}]) == {AGE: "-1"}
+    assert await start(fs, [{}, {AGE: MONTH}]) == {AGE: MONTH}
+    assert await start(fs, [{}, {}]) == {}
     assert await start(fs, [{AGE: MONTH}], explicit_topic_defaults=frozenset({AGE})) == {}
 
 
@@ -150,3 +157,158 @@ async def test_a_running_broker_asks_only_the_broker_that_has_restarted(key):
     await follow_until_changed(defaults, others)
     assert (defaults.values | {OFFSETS: str(defaults.offsets_retention_ms)})[key] == MONTH
     assert others.calls == {2: 1, 3: 4}
+
+
+class Cluster:
+    """Three brokers that ask each other. `values` leaves out the default retention of offsets."""
+
+    def __init__(self):
+        self.disks = {n: SimFileSystem(n) for n in (1, 2, 3)}
+        self.brokers = {n: SimpleNamespace(fenced=True, incarnation=0) for n in self.disks}
+        self.running = {}
+
+    async def call(self, peer, method, body, timeout):
+        if peer not in self.running:
+            raise BrokerUnreachable("no connection")
+        return await self.running[peer].respond(0, body, memoryview(b""))
+
+    def stop(self, *brokers):
+        for n in brokers:
+            self.running.pop(n, None)
+            self.brokers[n].fenced = True
+
+    async def start(self, n, configured=(), *, wiped=False, settles=True):
+        self.stop(n)
+        if wiped:
+            self.disks[n] = SimFileSystem(n)
+        self.brokers[n] = SimpleNamespace(fenced=False, incarnation=self.brokers[n].incarnation + 1)
+        log = dict(configured)
+        settings = {"offsets_retention_ms": int(log.pop(OFFSETS, WEEK)), "broker_id": n, "topic_defaults": log}
+        self.running[n] = await started(self.disks[n], self, has_partitions=not wiped, **settings)
+        if settles:
+            await self.settle(*self.running)
+
+    async def settle(self, *brokers):
+        """Let each of the brokers ask the others once."""
+        for n in brokers:
+            with patch.object(asyncio, "sleep", AsyncMock(side_effect=[None, EOFError])), pytest.raises(EOFError):
+                await self.running[n].follow(self, lambda: self, lambda: None)
+
+    def values(self, n):
+        offsets = str(self.running[n].offsets_retention_ms)
+        return self.running[n].values | ({} if offsets == WEEK else {OFFSETS: offsets})
+
+
+async def cluster_of(*configured):
+    cluster = Cluster()
+    for n, settings in enumerate(configured, 1):
+        await cluster.start(n, settings)
+    return cluster
+
+
+KEEPING = [
+    ({AGE: MONTH}, {AGE: MONTH}),
+    ({AGE: "-1", SIZE: "1000"}, {AGE: "-1", SIZE: "1000"}),
+    ({POLICY: "compact"}, {POLICY: ""}),
+    ({STRATEGY: "mine"}, {STRATEGY: "none"}),
+    ({"delete.retention.ms": MONTH}, {"delete.retention.ms": MONTH}),
+    ({OFFSETS: MONTH}, {OFFSETS: MONTH}),
+]
+
+
+@pytest.mark.parametrize(("configured", "taken"), KEEPING)
+@pytest.mark.parametrize("missed", [False, True], ids=["running", "down"])
+async def test_no_taken_value_outlives_its_origin(configured, taken, missed):
+    cluster = await cluster_of(configured, {}, {})
+    assert cluster.values(2) == cluster.values(3) == taken
+    if missed:
+        cluster.stop(3)
+    await cluster.start(1)
+    cluster.stop(1)
+    if missed:
+        await cluster.start(3)
+    assert cluster.values(2) == cluster.values(3) == {}
+    cluster.stop(2, 3)
+    await cluster.start(3)
+    assert cluster.values(3) == {}
+
+
+@pytest.mark.parametrize(("configured", "taken"), KEEPING)
+async def test_a_value_applies_while_its_origin_is_down(configured, taken):
+    cluster = await cluster_of({}, {}, {})
+    cluster.stop(3)
+    await cluster.start(1, configured)
+    cluster.stop(1, 2)
+    await cluster.start(3)
+    await cluster.start(2)
+    assert cluster.values(2) == taken, "from its disk"
+    await cluster.start(3)
+    assert cluster.values(3) == taken, "from broker 2"
+    cluster.stop(2)
+    await cluster.start(3)
+    assert cluster.values(3) == taken
+
+
+async def test_a_running_broker_learns_of_an_origin_that_stopped_before_it_was_asked():
+    cluster = await cluster_of({}, {}, {})
+    await cluster.start(1, {AGE: MONTH}, settles=False)
+    await cluster.settle(2)
+    cluster.stop(1)
+    await cluster.settle(3)
+    assert cluster.values(3) == {AGE: MONTH}
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "size"),
+    [
+        ({AGE: "-1", SIZE: "10"}, {AGE: MONTH, SIZE: "20"}, "20"),
+        ({AGE: "-1", SIZE: "10"}, {AGE: MONTH}, None),
+        ({AGE: "-1", SIZE: "10"}, {AGE: "1000"}, None),
+        ({AGE: "-1", SIZE: "10", POLICY: "compact"}, {}, None),
+        ({AGE: "1000", SIZE: "10"}, {SIZE: "10"}, None),
+    ],
+)
+async def test_a_size_limit_is_taken_only_with_a_longer_retention_and_if_no_broker_keeps_more(first, second, size):
+    assert (await cluster_of(first, second, {})).values(3).get(SIZE) == size
+
+
+async def test_a_size_limit_deletes_nothing_that_a_broker_sets_remembers_or_may_have_set():
+    limited = {AGE: "-1", SIZE: "10"}
+    assert (await cluster_of(limited, {})).values(2) == {AGE: "-1"}, "broker 3 has never responded"
+    assert (await cluster_of(limited, {}, {SIZE: "5"})).values(3) == {AGE: "-1", SIZE: "5"}
+    cluster = await cluster_of(limited, {AGE: MONTH}, {})
+    await cluster.start(2)
+    assert cluster.values(2) == cluster.values(3) == {AGE: "-1"}
+
+
+@pytest.mark.parametrize(("second", "kept"), [({AGE: MONTH}, {AGE: MONTH}), ({}, {})])
+async def test_an_empty_disk_takes_only_what_all_the_others_remember(second, kept):
+    cluster = await cluster_of({AGE: MONTH}, second, {})
+    for n in (1, 2):
+        await cluster.start(n)
+    for wiped in (True, False):
+        await cluster.start(3, wiped=wiped)
+        assert cluster.values(3) == kept and cluster.values(1) == {AGE: MONTH}
+
+
+async def test_the_files_of_0_11_0_keep_their_values_and_stay_readable_for_it():
+    cluster = Cluster()
+    (fs := cluster.disks[1]).make_dirs("/data")
+    files = {
+        ("/data/retention-defaults", b"FQRD"): {AGE: "-1"},
+        ("/data/offsets-retention", b"FQOR"): [[2, int(MONTH)]],
+    }
+    for file, contents in files.items():
+        write_checked(fs, *file, contents)
+    await cluster.start(1)
+    await cluster.start(3)
+    assert (cluster.values(1), cluster.values(3)) == ({AGE: "-1", OFFSETS: MONTH}, {OFFSETS: MONTH})
+    assert {file: read_checked(fs, *file) for file in files} == files
+    await cluster.start(2)
+    assert cluster.values(1) == {AGE: "-1"}
+
+
+async def test_a_broker_of_0_11_0_is_told_the_values_in_effect():
+    cluster = await cluster_of({AGE: "-1", SIZE: "10"}, {}, {})
+    body, _ = await cluster.call(2, None, cbor.encode([]), 1)
+    assert cbor.decode(body) == [True, {AGE: "-1", OFFSETS: WEEK}]

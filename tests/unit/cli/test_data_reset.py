@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flyq.broker.monitoring.groups.usage import RETIRED_GROUPS_FILE
-from flyq.broker.retention_defaults import OFFSETS_RETENTION_FILE, RETENTION_DEFAULTS_FILE
+from flyq.broker.retention_files import OFFSETS_RETENTION_FILE, PEER_RETENTION_FILE, RETENTION_DEFAULTS_FILE
 from flyq.cli import dev
 from flyq.cli.dev import LOCK, META_FILE, empty_data_directory
 from flyq.host.os_filesystem import OsFileSystem
@@ -66,7 +66,7 @@ def test_names_are_those_of_the_storage() -> None:
     written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE, RETENTION_DEFAULTS_FILE, LINEAGE_FILE}
     written |= {JOURNAL_FILE, PENDING_FILE, RETIRED_GROUPS_FILE}
     written |= {"auto-demote"}  # of 0.9.0 to 0.11.0
-    written |= {ACCEPT_COPY_FILE, ACCEPTED_LINEAGE_FILE, OFFSETS_RETENTION_FILE}
+    written |= {ACCEPT_COPY_FILE, ACCEPTED_LINEAGE_FILE, OFFSETS_RETENTION_FILE, PEER_RETENTION_FILE}
     assert written == dev._FILES
 
 

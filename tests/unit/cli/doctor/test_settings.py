@@ -58,7 +58,12 @@ def test_an_omitted_setting_is_named_with_the_value_in_effect() -> None:
     own, inherited = ({"log.retention_ms": setting("2592000000", flag)} for flag in (False, True))
     [finding] = findings(own, inherited)
     assert finding.seen == "log.retention_ms is 30d on broker 1, but not set (30d is in effect) on broker 2"
-    assert findings(inherited, inherited) == []
+
+
+def test_a_value_that_all_brokers_keep_without_setting_it_is_named() -> None:
+    inherited = {"log.cleanup_policy": setting("", True), "log.segment_ms": setting("5")}
+    [finding] = findings(inherited, None, inherited)
+    assert finding.seen == "log.cleanup_policy is not set (empty is in effect)" and not finding.fails(strict=True)
 
 
 def test_sizes_that_round_to_the_same_text_differ() -> None:
