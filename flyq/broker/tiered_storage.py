@@ -278,5 +278,5 @@ class TieredStorage:
             sizes = await asyncio.gather(*map(shortfall_of, brokers))
             await self.tiering.free_space({broker: size for broker, size in zip(brokers, sizes, strict=True) if size})
             if self._context.disk_low:
-                self._context.maintenance_requested.set()  # which unlinks the segments that a follower has evicted
+                self._context.maintenance_requested.set()  # which rolls and trims what a follower has evicted
             await asyncio.sleep(_DISK_INTERVAL_SECONDS)

@@ -125,7 +125,7 @@ def _local_limit_target(tiers: Tiers, demand: Demand) -> int:
 
 
 class Evictable(NamedTuple):
-    """The uploaded records of a segment, up to the offset `end`. They take about `size` bytes on each replica."""
+    """Uploaded records up to the offset `end`, whose eviction frees about `size` bytes on each of `replicas`."""
 
     max_timestamp: int
     partition: PartitionId
@@ -134,32 +134,41 @@ class Evictable(NamedTuple):
     size: int
 
 
-def evictable_segments(
-    tiers: Tiers, start: int, lost: Iterable[RemoteObject], partition: PartitionId, replicas: Sequence[int]
+def evictable_records(
+    tiers: Tiers, start: int, lost: Iterable[RemoteObject], partition: PartitionId, leader: int, replicas: Sequence[int]
 ) -> Iterator[Evictable]:
-    """Yield what could be evicted from the local start `start` on, in order."""
+    """Yield what could be evicted from the local start `start` on, in order.
+
+    The leader's disk gains by segments. A follower's may be far smaller than those, so it is given objects.
+    """
     obstacles = [(row.base, row.end) for row in lost] + tiers.remote.missing_ranges()
     limit = min(tiers.remote.end, tiers.high_watermark, *(first for first, end in obstacles if end > start))
+    followers = [broker for broker in replicas if broker != leader]
+    rows = tiers.remote.objects(start)
+    row = next(rows, None)
     for segment in tiers.segments:
         end = min(segment.next_offset, limit)
+        while row is not None and row.end <= end:
+            yield Evictable(segment.max_timestamp, partition, followers, row.end, row.size)
+            row = next(rows, None)
         if end > max(start, segment.base_offset):
             size = segment.size * (end - segment.base_offset) // (segment.next_offset - segment.base_offset)
-            yield Evictable(segment.max_timestamp, partition, replicas, end, size)
+            yield Evictable(segment.max_timestamp, partition, [leader], end, size)
 
 
 def share_shortfalls(shortfalls: Mapping[int, int], logs: Iterable[Iterable[Evictable]]) -> dict[PartitionId, int]:
-    """Return how far to evict partitions, oldest segments first, so that each broker frees its `shortfalls` bytes.
+    """Return how far to evict partitions, oldest records first, so that each broker frees its `shortfalls` bytes.
 
     An eviction that is still in flight is selected again, so a slow store does not cause further ones.
     """
     remaining = dict(shortfalls)
     offsets: dict[PartitionId, int] = {}
-    for segment in heapq.merge(*logs):
+    for part in heapq.merge(*logs, key=attrgetter("max_timestamp", "partition")):
         if not remaining:
             break
-        for broker in remaining.keys() & segment.replicas:
-            offsets[segment.partition] = segment.end
-            remaining[broker] -= segment.size
+        for broker in remaining.keys() & part.replicas:
+            offsets[part.partition] = part.end
+            remaining[broker] -= part.size
             if remaining[broker] <= 0:
                 del remaining[broker]
     return offsets

@@ -184,8 +184,10 @@ class ReplicaContext:
             self._on_fatal(error)
 
     def segments_deleted(self, count: int) -> None:
-        """Count segments deleted by retention or by request, for metrics."""
+        """Count segments deleted by retention or by request, for metrics, and have a low disk unlink them at once."""
         self.deleted_segments += count
+        if count and self.disk_low:  # a leader that measured the same shortfall again would evict more (U6)
+            self.maintenance_requested.set()
 
     def close(self) -> None:
         """Wait for running jobs and accept no new ones."""

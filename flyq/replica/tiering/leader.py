@@ -25,7 +25,7 @@ from flyq.records.builder import hole_batch
 from flyq.records.header import parse_header
 from flyq.records.object_format import EncodedObject
 from flyq.remote import planner
-from flyq.remote.eviction import Demand, Evictable, Eviction, Reason, StoreStatus, decide_eviction, evictable_segments
+from flyq.remote.eviction import Demand, Evictable, Eviction, Reason, StoreStatus, decide_eviction, evictable_records
 from flyq.remote.planner import Tiers, UploadPlanner
 from flyq.remote.upload import TooLittle, hole_object, read_object, rebuild_object
 from flyq.replica.core.engine import ReplicationEngine
@@ -139,12 +139,13 @@ class TieredLeader:
             self._move_start(min(due.offset, confirmed.offset), now)
 
     def evictable(self, now: Now, lost: Collection[RemoteObject]) -> Iterable[Evictable]:
-        """Return the segments that a low disk could give up."""
+        """Return the records that a low disk could give up."""
         remote = self.remote
         if not self._is_active or remote is None or planner.would_reuse_offsets(self._log, remote):
             return ()
         tiers = self._tiers(remote, now, disk_low=True)
-        return evictable_segments(tiers, self._local_start, lost, self._replica.id, self._role.state.replicas)
+        me, replicas = self._engine.shared.me, self._role.state.replicas
+        return evictable_records(tiers, self._local_start, lost, self._replica.id, me, replicas)
 
     def next_repair(self, lost: Collection[RemoteObject]) -> RepairJob | None:
         """U18: return the oldest lost object that can be uploaded again now."""

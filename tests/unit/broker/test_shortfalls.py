@@ -7,6 +7,7 @@ import pytest
 
 from flyq.broker.tiered_storage import TieredStorage
 from flyq.model import cbor
+from flyq.replica.context import ReplicaContext
 
 
 @pytest.mark.parametrize("shortfall", [0, 12345])
@@ -20,3 +21,10 @@ async def test_a_leader_learns_a_followers_shortfall(shortfall):
 
     leader = Mock(_control_plane=Mock(calls=Mock(call=call)))
     assert (await TieredStorage._ask(leader, 2, None, 1)).shortfall == shortfall
+
+
+@pytest.mark.parametrize(("count", "disk_low", "unlinks"), [(1, True, True), (0, True, False), (1, False, False)])
+def test_a_low_disk_unlinks_evicted_segments_without_waiting_for_its_next_measurement(count, disk_low, unlinks):
+    context = Mock(deleted_segments=0, disk_low=disk_low)
+    ReplicaContext.segments_deleted(context, count)
+    assert context.maintenance_requested.set.called == unlinks

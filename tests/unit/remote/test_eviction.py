@@ -6,7 +6,7 @@ from flyq.model.disk_space import shortfall
 from flyq.model.limits import MIB
 from flyq.model.remote_log import RemoteObject
 from flyq.remote import eviction
-from flyq.remote.eviction import Demand, Evictable, Reason, StoreStatus, evictable_segments, share_shortfalls
+from flyq.remote.eviction import Demand, Evictable, Reason, StoreStatus, evictable_records, share_shortfalls
 from tests.support.storage.tiers import tiers
 
 THREE = tiers([16, 32, 48], [0, 20, 40, 50], retention_ms=-1)
@@ -98,7 +98,25 @@ def test_a_small_eviction_spans_segments():
     ],
 )
 def test_a_low_disk_counts_only_segments_that_can_be_evicted(both, start, lost, expected):
-    assert [(it.end, it.size // MIB) for it in evictable_segments(both, start, lost, "p", [1])] == expected
+    found = evictable_records(both, start, lost, "p", 1, [1])
+    assert [(it.end, it.size // MIB) for it in found if it.replicas] == expected
+
+
+@pytest.mark.parametrize(
+    ("shortfalls", "start", "lost", "offset"),
+    [
+        ({2: 2}, 0, [], 16),
+        ({2: 16, 3: 17}, 0, [], 32),
+        ({2: 2}, 16, [], 32),
+        ({2: 99}, 0, [], 48),
+        ({2: 99}, 0, [THIRD], 32),
+        ({2: 2}, 0, [FIRST], None),
+        ({1: 2, 2: 2}, 0, [], 48),
+    ],
+)
+def test_a_follower_frees_only_the_objects_that_it_needs_of_a_leaders_large_segment(shortfalls, start, lost, offset):
+    log = evictable_records(tiers([16, 32, 48], [0, 50]), start, lost, "p", 1, [1, 2, 3])
+    assert share_shortfalls({broker: mib * MIB for broker, mib in shortfalls.items()}, [log]).get("p") == offset
 
 
 @pytest.mark.parametrize(

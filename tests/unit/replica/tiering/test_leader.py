@@ -91,7 +91,7 @@ def test_a_low_disk_evicts_what_is_uploaded_once_it_is_confirmed():
     assert bench.log.log_start_offset == 0 and bench.due(disk_low=False) is None
     due = bench.due()
     assert (due.offset, due.reason) == (3, Reason.LOW_DISK)
-    assert [it.end for it in bench.leader.evictable(bench.now, ())] == [3]
+    assert [(it.replicas, it.end) for it in bench.leader.evictable(bench.now, ())] == [([2, 3], 3), ([1], 3)]
     bench.leader.evict(due, due, bench.now)
     bench.leader.advance(bench.now, True)
     assert bench.due() is None
