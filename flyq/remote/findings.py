@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from flyq.model.messages.remote import BEYOND_END, DAMAGED, MAX_FAULTS, MISSING,
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_name
 from flyq.model.reports.limits import abbreviate
 
+UNREADABLE_AFTER = 3
 _MAX_NAMED_RANGES = 5
 _EFFECTS = {
     MISSING: "are missing from the remote store",
@@ -42,6 +44,8 @@ class Findings:
         beyond_end: The tokens of its objects beyond the log's end. They stay reported when the log grows.
         damaged: The rows of the objects that were read and found damaged.
         suspected: Those whose last read found them missing or damaged, even if that could not be confirmed.
+        failed_reads: For objects with records on the disks, how many reads in a row have failed while the marker
+            could be read.
     """
 
     def __init__(self, prefix: str) -> None:
@@ -51,6 +55,12 @@ class Findings:
         self.beyond_end: set[int] = set()
         self.damaged: set[RemoteObject] = set()
         self.suspected: set[RemoteObject] = set()
+        self.failed_reads: Counter[RemoteObject] = Counter()
+
+    @property
+    def unreadable(self) -> set[RemoteObject]:
+        """U18: the objects that count as lost, although the store has only answered with errors."""
+        return {row for row, count in self.failed_reads.items() if count >= UNREADABLE_AFTER}
 
     def is_listed_as_lost(self, row: RemoteObject) -> bool:
         return any(
@@ -61,6 +71,7 @@ class Findings:
         """Note that an object is intact or deleted. `listed` changes only with the next listing."""
         for rows in (self.listed_lost, self.damaged, self.suspected):
             rows.discard(row)
+        self.failed_reads.pop(row, None)
 
     def faults(self, log: RemoteLog | None, url: str) -> list[RemoteFault]:
         """Return the faults that concern `log` as it is now, without deleted offsets."""

@@ -7,11 +7,11 @@ a row before the request that missed it, and still has one in metadata that is c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import NamedTuple, TypeVar
 
 from flyq.host.concurrency.pacing import Paced
-from flyq.host.filesystem import Buffer
 from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
 from flyq.model.errors import NotAvailable
 from flyq.model.messages.remote import BEYOND_END, DAMAGED, MISSING, RemoteFault
@@ -44,7 +44,7 @@ State = Callable[[], LeaderState]
 
 
 class StoreCheck:
-    """Methods raise `StoreUnavailable` or `FlyqError`, and then leave the reported findings unchanged.
+    """Methods raise `StoreUnavailable` or `FlyqError`, and then leave the reported faults unchanged.
 
     `barrier` returns once this broker has applied all metadata that was committed before the call.
     """
@@ -98,6 +98,8 @@ class StoreCheck:
         findings.beyond_end = {row.token for row in surplus}
         findings.damaged -= lost  # later listings notice their repair
         findings.suspected -= lost
+        for row in [row for row in findings.failed_reads if row.end <= current.local_start]:
+            del findings.failed_reads[row]
         return log
 
     async def verify_contents(self, state: State, findings: Findings, row: RemoteObject, *, whole: bool = True) -> bool:
@@ -108,6 +110,11 @@ class StoreCheck:
                 await _read(store, findings, row, whole)
             except UnknownVersion as error:
                 raise NotAvailable(f"the object with offset {row.base} cannot be verified: {error}") from None
+            except StoreUnavailable:
+                await self._store.check(0)  # an outage says nothing about this object
+                if row.end > state().local_start:
+                    findings.failed_reads[row] += 1
+                raise
             except (DamagedObject, FileNotFoundError):
                 await self._confirm()
                 if row.end > state().remote.start:
@@ -116,6 +123,8 @@ class StoreCheck:
                     return False
         if whole:
             findings.forget(row)
+        elif row not in findings.unreadable:
+            findings.failed_reads.pop(row, None)
         return True
 
     async def confirm_objects(self, state: State, findings: Findings, rows: Sequence[RemoteObject]) -> bool:
@@ -133,10 +142,10 @@ class StoreCheck:
             store = await self._store.check()
             row = rows.pop()
             try:
-                from_last_byte = await store.get(object_name(prefix, row), row.size + row.index_size - 1, 2)
+                size = await store.size(object_name(prefix, row))
             except FileNotFoundError:
-                from_last_byte = b""
-            if len(from_last_byte) != 1:
+                size = None
+            if size != row.size + row.index_size:
                 confirmed.insert(0, row)
         return rows + confirmed
 
@@ -161,18 +170,24 @@ def _beyond_end(rows: list[RemoteObject], state: LeaderState, findings: Findings
 async def _read(store: ObjectStore, findings: Findings, row: RemoteObject, whole: bool) -> None:
     """Note a sign of loss at once, because the caller may be cancelled while other blocks are outstanding."""
 
-    async def read_part(position: int, size: int, check: Callable[[Buffer], T]) -> T:
+    name = object_name(findings.prefix, row)
+
+    @contextmanager
+    def noting_loss() -> Iterator[None]:
         try:
-            return check(await store.get(object_name(findings.prefix, row), position, size))
+            yield
         except (DamagedObject, FileNotFoundError):
             findings.suspected.add(row)
             raise
 
     async def read_block(entry: BlockEntry) -> None:
-        await read_part(entry.position, entry.size, lambda data: check_block(data, entry))
+        with noting_loss():
+            check_block(await store.get(name, entry.position, entry.size), entry)
 
-    # The extra byte fails the checksum of an object that is too long, which a restore from the store cannot read.
-    index = await read_part(row.size, row.index_size + 1, lambda data: checked_index(data, row))
+    with noting_loss():
+        index = checked_index(await store.get(name, row.size, row.index_size), row)
+        if await store.size(name) != row.size + row.index_size:  # a restore from the store could not read it
+            raise DamagedObject("it continues after its index")
     if whole:
         await _gather(map(read_block, index))
 

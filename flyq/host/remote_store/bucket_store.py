@@ -59,10 +59,15 @@ class BucketBackend:
             try:
                 return memoryview(await obstore.get_range_async(store, name, start=position, length=length))
             except BaseError as error:
-                # Stores refuse a range that starts at or after the end, with various errors.
-                if is_transient(error) or not await _ends_by(store, name, position):
+                # For a range beyond the end, stores give various errors, or the whole object, which obstore refuses.
+                size = None if is_transient(error) else await _size_if_known(store, name)
+                if size is None or size >= position + length:
                     raise
-                return b""
+        return await self.get(name, position, size - position) if size > position else b""
+
+    async def size(self, name: str) -> int:
+        with _translated_errors():
+            return (await obstore.head_async(await self._connected(), name))["size"]
 
     async def remove(self, name: str) -> None:
         with contextlib.suppress(FileNotFoundError), _translated_errors():
@@ -91,12 +96,12 @@ def _connect(url: str) -> ObjectStore:
     return from_url(url, client_options=options, retry_config={"max_retries": 2})
 
 
-async def _ends_by(store: ObjectStore, name: str, position: int) -> bool:
-    """Return false if the store refuses, because a response to HEAD has no body that could give the reason."""
+async def _size_if_known(store: ObjectStore, name: str) -> int | None:
+    """Return None if the store refuses, because a response to HEAD has no body that could give the reason."""
     try:
-        return (await obstore.head_async(store, name))["size"] <= position
+        return (await obstore.head_async(store, name))["size"]
     except BaseError:
-        return False
+        return None
 
 
 @contextlib.contextmanager

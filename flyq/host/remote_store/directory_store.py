@@ -41,6 +41,9 @@ class DirectoryBackend:
     async def get(self, name: str, position: int, length: int) -> Buffer:
         return await self._run(self._get, name, position, length)
 
+    async def size(self, name: str) -> int:
+        return await self._run(os.path.getsize, f"{self._root}/{name}")
+
     async def remove(self, name: str) -> None:
         await self._run(self._remove, name)
 

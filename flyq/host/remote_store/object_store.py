@@ -38,6 +38,8 @@ class Backend(Protocol):
 
     async def get(self, name: str, position: int, length: int) -> Buffer: ...
 
+    async def size(self, name: str) -> int: ...
+
     async def remove(self, name: str) -> None: ...
 
     def pages(self, prefix: str) -> AsyncIterator[dict[str, int]]: ...
@@ -104,9 +106,14 @@ class ObjectStore:
     async def get(self, name: str, position: int, length: int) -> Buffer:
         """Read `length` bytes, or fewer if the object ends earlier.
 
+        Ask only for bytes that it should have, because some stores answer a longer range with the whole object.
         Raises `FileNotFoundError` if the object is missing, but also if the whole store is (U1).
         """
         return await self._request("get", name, lambda: self._backend.get(name, position, length), length)
+
+    async def size(self, name: str) -> int:
+        """Return an object's length. Raises like `get`."""
+        return await self._request("get", name, lambda: self._backend.size(name))
 
     async def remove(self, name: str) -> None:
         """Remove an object, if it exists."""

@@ -49,7 +49,13 @@ class Trimmer:
         self._retry_at = {key: retry_at for key, retry_at in self._retry_at.items() if retry_at > now}
         due = [p async for p in Paced(partitions) if p.log.compaction.may_trim(disk_full=full)]
         self._waiting &= {partition.id for partition in due}
-        return [partition for partition in due if partition.id not in self._retry_at]
+        return [partition for partition in due if partition.id not in self._retry_at and not self._waits(partition)]
+
+    def _waits(self, partition: Partition) -> bool:
+        """U18: the deleted part of a remote object is needed to upload the rest again, until that is evicted."""
+        remote, start = partition.remote_log, partition.local_start_offset
+        row = None if remote is None else remote.object_at(start)
+        return row is not None and row.base < start and not self._context.disk_low
 
     async def trim(self, partitions: Iterable[Partition]) -> None:
         """Trim each log. One that fails does not affect the others."""

@@ -9,7 +9,6 @@ from contextlib import suppress
 
 from flyq.host.concurrency.pacing import Paced
 from flyq.host.remote_store.object_store import ObjectStore, StoreUnavailable
-from flyq.host.remote_store.transfer_window import SMALL_BYTES
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.errors import CorruptState, UnsupportedVersion
 from flyq.model.ids import PartitionId
@@ -144,9 +143,8 @@ async def _store_description(store: ObjectStore, prefix: str, description: Descr
 async def _read(store: ObjectStore, name: str) -> Description | None:
     """Remove a damaged description, such as a crash leaves."""
     try:
-        data = await store.get(name, 0, SMALL_BYTES - 1)  # a larger request would count as a transfer (U13)
-        if len(data) == SMALL_BYTES - 1:
-            data = await store.get(name, 0, MAX_DESCRIPTION_BYTES)
+        size = min(await store.size(name), MAX_DESCRIPTION_BYTES)
+        data = await store.get(name, 0, size) if size else b""
         return decode_description(bytes(data), f"{store.url}/{name}")
     except FileNotFoundError:
         return None

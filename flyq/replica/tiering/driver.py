@@ -409,7 +409,7 @@ class Tiering:
                 self._report_if_deleted(led, job.prefix, job.row)
         name = object_name(job.prefix, job.row)
         if not await self._verifier.is_intact(led.partition.id, job.prefix, job.row):
-            raise StoreUnavailable(f"{name} was uploaded again, but is still missing or damaged")
+            raise StoreUnavailable(f"{name} was uploaded again, but is still missing, damaged or unreadable")
         fields = {"event": "remote_object_repaired"}
         _log.warning(
             "the remote store had lost %s of %s, which was uploaded again", name, led, extra={"fields": fields}

@@ -175,7 +175,7 @@ class TieredLeader:
     def _can_rebuild(self, remote: RemoteLog, row: RemoteObject) -> bool:
         if remote.transactional and planner.would_reuse_offsets(self._log, remote):
             return False  # the log may have lost markers, and then decided their transactions differently (U12)
-        return row.base >= max(self._local_start, remote.start) and row not in self.not_rebuildable
+        return row.end > max(self._local_start, remote.start) and row not in self.not_rebuildable
 
     def deletion(self, remote: RemoteLog, start: int) -> RaiseRemoteStart:
         return RaiseRemoteStart(*self._fence(remote), start, self._epoch_before(start))

@@ -92,13 +92,13 @@ class Verifier:
         return found
 
     def lost_objects(self, partition: PartitionId) -> frozenset[RemoteObject]:
-        """U15: return the rows of the objects that a listing, a check or a client's read has found lost."""
+        """U15: return the objects that a listing, a check or a client's read shows lost or unreadable."""
         log = self._image().remote_log(partition)
         if log is None:
             return frozenset()
         findings = self._verified(partition, log).findings
         read_by_clients = [] if self._reader is None else self._reader.damaged_rows(log.prefix)
-        return frozenset((*findings.listed_lost, *findings.suspected, *read_by_clients))
+        return frozenset((*findings.listed_lost, *findings.suspected, *findings.unreadable, *read_by_clients))
 
     def _described(self, *kinds: str) -> Iterator[str]:
         for partition in self._logs:
@@ -121,7 +121,8 @@ class Verifier:
             raise NotAvailable(str(error)) from None
         response.faults = verified.findings.faults(state().remote, self._url)  # `run` may have discarded `verified`
         if offset < 0 or response.faults:
-            verified.schedule(soon=any(fault.kind != BEYOND_END for fault in response.faults))
+            has_loss = any(fault.kind != BEYOND_END for fault in response.faults)
+            verified.schedule(soon=has_loss or bool(verified.findings.unreadable))
         self._log_faults(partition, verified, response.faults)
         response.faults += [RemoteFault(MISSING, *lost, 0, "") for lost in state().remote.missing_ranges()]
         return response
@@ -133,7 +134,7 @@ class Verifier:
         try:
             return await self._check.confirm_objects(state, verified.findings, rows)
         finally:
-            if not verified.findings.suspected.isdisjoint(rows):
+            if not (verified.findings.suspected | verified.findings.unreadable).isdisjoint(rows):
                 verified.due_at = 0.0  # the listing tells missing from damaged objects, and later notices a repair
 
     async def is_intact(self, partition: PartitionId, prefix: str, row: RemoteObject) -> bool:
@@ -141,18 +142,28 @@ class Verifier:
         state = self._state_of(partition, prefix)
         verified = self._verified(partition, state().remote)
         async with verified.lock:  # a listing that began earlier would report the object again
-            if not await self._check.verify_contents(state, verified.findings, row):
+            if not await self._reads_whole(state, verified.findings, row):
+                # If it cannot be rebuilt, only a comparison notices that it was put back.
+                verified.due_at = min(verified.due_at, asyncio.get_running_loop().time() + verified.retry_seconds)
                 return False
         if self._reader is not None:
             self._reader.forget_damage(prefix, row)
         verified.due_at = 0.0
         return True
 
+    async def _reads_whole(self, state: State, findings: Findings, row: RemoteObject) -> bool:
+        try:
+            return await self._check.verify_contents(state, findings, row)
+        except StoreUnavailable:
+            if self._store.problem or row not in findings.unreadable:
+                raise
+            return False
+
     async def _compare(self, state: State, verified: _Verified) -> VerifyRemoteLogResponse:
         log = await self._check.compare_listing(state, verified.findings)
         # This notices a repair. The newest objects come first, because they can stop evictions.
-        for row in sorted(verified.findings.suspected, reverse=True):
-            if not await self._check.verify_contents(state, verified.findings, row):
+        for row in sorted(verified.findings.suspected | verified.findings.unreadable, reverse=True):
+            if not await self._reads_whole(state, verified.findings, row):
                 break
         verified.failures = 0
         return VerifyRemoteLogResponse([], log.object_count, log.size, log.start if log.pages else -1, log.end)

@@ -1,6 +1,7 @@
 """Verifying, moving, leaving and giving up the remote store, also by the guide's procedures (U1, U14, U15, U18)."""
 
 import asyncio
+import errno
 import json
 import os
 import re
@@ -17,10 +18,13 @@ import flyq
 from flyq.app.config import StorageSection
 from flyq.broker import tiered_storage
 from flyq.broker.monitoring import health
+from flyq.host.remote_store.directory_store import DirectoryBackend
 from flyq.model.errors import CorruptLog, InvalidConfig, InvalidRequest
 from flyq.remote import checked_store
 from flyq.remote.eviction import Reason
+from flyq.remote.upload import rebuild_object
 from flyq.replica.context import ReplicaContext
+from flyq.replica.maintenance.trimmer import Trimmer
 from flyq.replica.tiering import driver as tiering
 from flyq.replica.tiering import removal as remote_removal
 from flyq.replica.tiering import verification as remote_verification
@@ -264,8 +268,73 @@ async def test_objects_with_transactions_are_rebuilt_with_their_outcomes(tmp_pat
         assert len(originals) == 2 and {path: path.read_bytes() for path in originals} == originals
 
 
+async def test_an_object_that_the_store_keeps_failing_to_read_is_uploaded_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(tiering, "_CONFIRM_AGAIN_SECONDS", 0.02)
+    async with started(tmp_path) as rig:
+        await rig.fill_both_tiers()
+        expected, path, get = await contents(rig.client), rig.objects()[1], DirectoryBackend._get
+        os.link(path, broken := tmp_path / "broken")
+
+        def fail_for_that_file(backend, name, *arguments):
+            if name.endswith(path.name) and path.samefile(broken):
+                raise OSError(errno.EIO, "Input/output error")
+            return get(backend, name, *arguments)
+
+        monkeypatch.setattr(DirectoryBackend, "_get", fail_for_that_file)
+        assert await rig.local_start_on_a_low_disk() == 6 and await contents(rig.client) == expected
+        assert path.read_bytes() == broken.read_bytes() and not rig.failures()
+
+
+@pytest.mark.parametrize("start", [1, 3])
+async def test_an_object_is_uploaded_again_after_a_deletion_inside_it(tmp_path, start):
+    """The deletion ends inside a batch, or takes most of a sealed segment, which would be worth a trim."""
+    async with started(tmp_path) as rig:
+        await rig.admin.create_topics({"orders": {"num_partitions": 1, "configs": {"retention.ms": -1}}})
+        async with rig.client.producer(linger_ms=10_000, batch_size=1 << 20) as producer:
+            for sizes in ((1, 1), (900_000,), (200_000,), (1, 1)):
+                for size in sizes:
+                    await producer.send("orders", os.urandom(size))
+                await producer.flush()
+        await enable_tiering(rig.broker, "orders")
+        [partition] = partitions_of(rig.broker, "orders")
+        await upload(rig.broker, partition, 6, 1 << 20)
+        partition.replica.roll()
+        partition._driver.execute_outputs()
+        await rig.admin.delete_records({flyq.TopicPartition("orders", 0): start})
+        await until(lambda: partition.log.compaction.may_trim() or start == 1)
+        assert not await Trimmer(partition._context, None, None).select([partition])
+        expected, original = await contents(rig.client), (path := rig.objects()[0]).read_bytes()
+        path.unlink()
+        assert await rig.local_start_on_a_low_disk() == 6 and await contents(rig.client) == expected
+        assert path.read_bytes() == original
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "is_rebuilt"), [("cc", True), ("ac", False), ("Aa", False), ("ca", True)], ids=str
+)
+async def test_a_deleted_batch_that_was_aborted_is_never_uploaded_as_committed(tmp_path, outcomes, is_rebuilt):
+    """A deletion separates two batches. `A` is an aborted batch that shares its transaction with the next one."""
+    async with started(tmp_path) as rig:
+        await rig.admin.create_topics({"orders": {"num_partitions": 1, "configs": {"retention.ms": -1}}})
+        async with rig.client.producer(transactional_id="writer") as producer:
+            for batches in [outcomes] if outcomes == "Aa" else outcomes:
+                async with producer.transaction() as transaction:
+                    for _ in batches:
+                        last = await producer.send_and_wait("orders", b"value")
+                    if batches != "c":
+                        await transaction.abort()
+        await enable_tiering(rig.broker, "orders")
+        [partition] = partitions_of(rig.broker, "orders")
+        await until(lambda: partition.last_stable_offset == last.offset + 2, "the markers")
+        await upload(rig.broker, partition, last.offset + 2, 1 << 20)
+        await rig.admin.delete_records({flyq.TopicPartition("orders", 0): last.offset})
+        rebuilt = rebuild_object(partition.log, partition.remote_log, next(partition.remote_log.objects()))
+        assert (rebuilt and rebuilt.data) == (rig.objects()[0].read_bytes() if is_rebuilt else None)
+
+
 @pytest.mark.parametrize("remedy", ["put back", "delete"])
-async def test_health_names_the_way_past_an_object_that_is_partly_evicted(tmp_path, remedy):
+async def test_health_names_the_way_past_an_object_that_is_partly_evicted(tmp_path, monkeypatch, remedy):
+    monkeypatch.setattr("flyq.replica.tiering.leader.rebuild_object", lambda *_: None)  # as if a segment were gone
     async with started(tmp_path) as rig:
         await rig.fill_both_tiers()
         await rig.admin.verify_remote_store(await rig.admin.describe_partitions(["orders"]))

@@ -48,7 +48,7 @@ MUTANTS: dict[str, Edit | FunctionEdit] = {
     ),
     "u15_evicts_unconfirmed_objects": FunctionEdit(eviction.decide_eviction, "offset, rows)", "offset)"),
     "u18_nothing_is_repaired": Edit(TieredLeader, "next_repair", "if row is None or", "if True or"),
-    "u18_local_objects_are_given_up": Edit(TieredLeader, "_can_rebuild", "row.base >= max", "row.base > max"),
+    "u18_local_objects_are_given_up": Edit(TieredLeader, "_can_rebuild", "row.end > max", "row.base > max"),
     "u18_other_batches_replace_an_object": FunctionEdit(
         upload.rebuild_object, "    if last_epoch !=", "    return rebuilt\n    if last_epoch !="
     ),

@@ -31,17 +31,24 @@ def encoded(reads: Iterable[bytes], block_bytes: int) -> EncodedObject:
 
 
 class MemoryBackend:
-    """Implements `Backend`. Downloads wait while `running` is clear, and then raise `error` if it is set."""
+    """Implements `Backend`. Downloads wait while `running` is clear, and then raise `error` if it is set.
+
+    Like some stores, it answers a range beyond an object's end with the whole object. Downloads of the names in
+    `unreadable` fail until they are uploaded again.
+    """
 
     def __init__(self) -> None:
         self.objects: dict[str, bytes] = {}
         self.running = asyncio.Event()
         self.running.set()
         self.error: OSError | None = None
+        self.unreadable: set[str] = set()
+        self.sized: list[str] = []
         self.gets: list[tuple[str, int]] = []
 
     async def put(self, name: str, data: Buffer) -> None:
         self.objects[name] = bytes(data)
+        self.unreadable.discard(name)
 
     async def replace(self, name: str, data: Buffer, temporary_name: str) -> None:
         await self.put(name, data)
@@ -53,7 +60,18 @@ class MemoryBackend:
             raise self.error
         if name not in self.objects:
             raise FileNotFoundError(name)
-        return self.objects[name][position : position + length]
+        if name in self.unreadable:
+            raise OSError("500 Internal Server Error")
+        data = self.objects[name]
+        return data[position : position + length] if position + length <= len(data) else data
+
+    async def size(self, name: str) -> int:
+        self.sized.append(name)
+        if self.error is not None:
+            raise self.error
+        if name not in self.objects:
+            raise FileNotFoundError(name)
+        return len(self.objects[name])
 
     async def remove(self, name: str) -> None:
         self.objects.pop(name, None)

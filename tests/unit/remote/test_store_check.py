@@ -195,7 +195,7 @@ async def test_many_gaps_cost_few_requests_and_faults(world):
         del world.objects[name]
     faults = await world.compare()
     assert (len(faults), sum(it[3] for it in faults), faults[-1][2]) == (MAX_FAULTS, 150, 598)
-    assert len(world.backend.gets) < 12
+    assert len(world.backend.gets + world.backend.sized) < 12
 
 
 async def test_requests_are_spaced(world, monkeypatch):

@@ -15,6 +15,7 @@ from flyq.model.remote_log import RemoteLog, RemoteObject, object_name
 from flyq.remote import checked_store
 from flyq.remote.checked_store import CheckedStore
 from flyq.remote.eviction import Evictable, Eviction, Reason, StoreStatus
+from flyq.remote.findings import UNREADABLE_AFTER
 from flyq.remote.store_check import LeaderState
 from flyq.replica.tiering import driver as tiering
 from flyq.replica.tiering import verification
@@ -26,6 +27,7 @@ from tests.support.waiting import until
 DAMAGE = {
     "missing": lambda data: None,
     "shorter": lambda data: data[:-1],
+    "longer": lambda data: data + b"?",
     "another object": lambda data: bytes(encoded([stored_batch(8), stored_batch(9)], 1).data),
     "block": lambda data: data[:70] + b"?" + data[71:],
 }
@@ -174,6 +176,53 @@ async def test_a_failed_request_does_not_hide_a_damaged_block(world):
     assert not await world.is_intact() and world.lost() == [2]
 
 
+async def fail_to_confirm(world, times):
+    for _ in range(times):
+        with pytest.raises(StoreUnavailable):
+            await world.confirm()
+
+
+async def test_an_object_that_stays_unreadable_counts_as_lost_until_it_is_read(world):
+    world.backend.unreadable.add(object_name("p", world.rows[1]))
+    (verified := world.verifier._verified("partition", world.log)).due_at = 99
+    await fail_to_confirm(world, UNREADABLE_AFTER - 1)
+    assert not world.lost() and verified.due_at == 99
+    await fail_to_confirm(world, 1)
+    assert world.lost() == [2] and verified.due_at == 0 and not await world.is_intact()
+    assert not (await world.verifier.verify("partition", -1)).faults and world.lost() == [2]
+    assert verified.due_at < asyncio.get_running_loop().time() + verification.INTERVAL_SECONDS / 2
+    world.backend.unreadable.clear()
+    assert await world.confirm() and world.lost() == [2], "its blocks may still be unreadable"
+    await world.verifier.verify("partition", -1)
+    assert not world.lost()
+
+
+async def test_only_failures_in_a_row_make_an_object_unreadable(world):
+    for _ in range(2):
+        world.backend.unreadable.add(object_name("p", world.rows[1]))
+        await fail_to_confirm(world, UNREADABLE_AFTER - 1)
+        world.backend.unreadable.clear()
+        assert await world.confirm() and not world.lost()
+
+
+async def test_an_outage_makes_no_object_unreadable(world):
+    for _ in range(UNREADABLE_AFTER):
+        world.backend.error = None
+        await world.store.check(0)
+        world.backend.error = ConnectionResetError()
+        await fail_to_confirm(world, 1)
+    assert not world.lost()
+
+
+async def test_an_unreadable_object_without_local_records_is_not_followed_up(world):
+    world.backend.unreadable.add(object_name("p", world.rows[1]))
+    await fail_to_confirm(world, UNREADABLE_AFTER)
+    world.verifier._state_of = lambda *_: lambda: LeaderState(world.log, 4, 6)
+    await world.verifier.verify("partition", -1)
+    await fail_to_confirm(world, UNREADABLE_AFTER)
+    assert not world.lost()
+
+
 async def test_a_store_that_has_lacked_the_marker_is_not_unreachable_until_it_has_had_it_again(world):
     del world.objects["markers/id"]
     for error in (None, ConnectionRefusedError()):
@@ -318,7 +367,9 @@ async def test_a_repair_that_the_store_ignores_is_reported_and_repeated(monkeypa
         asyncio, "sleep", AsyncMock(side_effect=lambda _: reported.extend(made.upload_problems().values()))
     )
     await made._repair_all(led)
-    assert len(reported) == 1 and "is still missing or damaged" in reported[0] and not made.upload_problems()
+    assert (
+        len(reported) == 1 and "is still missing, damaged or unreadable" in reported[0] and not made.upload_problems()
+    )
 
 
 async def test_waiting_confirmations_start_no_tasks_and_skip_deleted_objects(world):

@@ -44,6 +44,7 @@ class World:
 
     async def poll(self, led=(FIRST,)):
         self.backend.gets.clear()
+        self.backend.sized.clear()
         self.image.index += 1
         return await self.describer._poll(led)
 
@@ -53,7 +54,7 @@ class World:
         return sorted(found, key=lambda description: description.order)
 
     def has_read_descriptions(self):
-        return any(name != MARKER for name, _ in self.backend.gets)
+        return bool(self.backend.sized)
 
     def after_each_put(self, action):
         put = self.backend.put
@@ -141,13 +142,14 @@ async def test_a_recent_check_of_the_marker_does_not_permit_a_write(world):
     assert not world.objects
 
 
-@pytest.mark.parametrize(("padding", "requests"), [(0, 1), (SMALL_BYTES, 2)])
-async def test_only_a_large_description_needs_a_second_request(world, padding, requests):
+@pytest.mark.parametrize("padding", [0, SMALL_BYTES])
+async def test_a_description_is_read_with_its_exact_length(world, padding):
     configs = {f"key{number}": "x" * (padding // 100) for number in range(100)}
     description = Description(0, 0, DescribedTopic("t", 0, 1, 1, 1, configs, {}))
     world.objects["p/topic-a"] = encode_description(description)
+    world.backend.get = get = AsyncMock(wraps=world.backend.get)
     assert await descriptions._read(ObjectStore("memory", world.backend), "p/topic-a") == description
-    assert len(world.backend.gets) == requests
+    get.assert_called_once_with("p/topic-a", 0, len(world.objects["p/topic-a"]))
 
 
 async def test_a_damaged_description_is_removed(world):

@@ -161,7 +161,7 @@ def test_other_batches_do_not_replace_an_object(epoch, change):
 
 
 def test_a_batch_that_extends_beyond_an_object_does_not_rebuild_it():
-    log = Mock(read=lambda offset, *_: ReadResult(b"", offset, offset))
+    log = Mock(log_start_offset=0, read=lambda offset, *_: ReadResult(b"", offset, offset))
     assert rebuild_object(log, RemoteLog("p", 0, 0), RemoteObject(0, 2, 0, 0, 1, 1, 1)) is None
 
 
@@ -192,15 +192,20 @@ def test_a_repair_waits_for_the_last_stable_offset():
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-@pytest.mark.parametrize(("start", "blocks"), [(1, True), (2, False)])
-def test_only_an_object_that_is_partly_on_the_disks_blocks_evictions(is_deleted, start, blocks):
+@pytest.mark.parametrize("start", [1, 2])
+def test_an_object_is_rebuilt_with_the_batches_below_the_log_start(is_deleted, start):
     bench = Tiered()
     remote, objects = real_objects(bench)
-    if not is_deleted:
-        bench.log.advance_log_start(start)
+    bench.log.advance_log_start(start)
     bench.apply_remote(remote.with_start(start) if is_deleted else remote)
-    assert bench.leader.next_repair(objects).row == max(objects)
-    assert bench.leader.blocking_object(objects) == (min(objects) if blocks else None)
+    job = bench.leader.next_repair(objects)
+    assert job.row == (min(objects) if start == 1 else max(objects)) and job.read().data == objects[job.row]
+    assert bench.leader.blocking_object(objects) is None
+
+
+def test_an_object_whose_first_segment_is_gone_is_not_rebuilt():
+    log = Mock(log_start_offset=1, read_deleted=lambda *_: None)
+    assert rebuild_object(log, RemoteLog("p", 0, 0), RemoteObject(0, 2, 0, 0, 1, 1, 1)) is None
 
 
 @pytest.mark.parametrize("transactional", [False, True])

@@ -123,7 +123,7 @@ async def test_the_first_description_needs_only_a_write_and_a_later_one_first_re
         await _store_description(store, "p", description, is_first=leader_epoch == 1)
         requests.append([call[0] for call in store.method_calls])
         store.reset_mock()
-    assert requests == [["put"], ["get", "get", "remove", "put"]]
+    assert requests == [["put"], ["size", "get", "size", "remove", "put"]]
 
 
 async def test_a_check_of_the_marker_is_shared_only_while_it_is_recent():
