@@ -28,6 +28,7 @@ from tests.chaos import (
     recovery,
     reverts,
     scaling,
+    setting_changes,
     slow_broker,
     slow_disks,
     slowed,
@@ -49,7 +50,7 @@ Fault = Callable[[FaultContext, Step], Awaitable[None]]
 UNPRIVILEGED: dict[str, Fault] = {
     **processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS, **outages.FAULTS, **outages.QUIET,
     **quiet.FAULTS, **recovery.FAULTS, **sole_tail.FAULTS, **voters.FAULTS, **reverts.FAULTS, **reverts.QUIET,
-    **slow_disks.QUIET, **storm.FAULTS, **slow_broker.FAULTS,
+    **slow_disks.QUIET, **storm.FAULTS, **slow_broker.FAULTS, **setting_changes.FAULTS,
 }  # fmt: skip
 PRIVILEGED: dict[str, Fault] = (
     disks.PRIVILEGED

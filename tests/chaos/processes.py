@@ -125,10 +125,11 @@ async def rolling_restart(context: FaultContext, step: Step) -> None:
     """Restart the brokers gracefully, one at a time."""
     await context.wait_until_healthy()
     for node in context.nodes:
-        await _restart(context, node)
+        await restart(context, node)
 
 
-async def _restart(context: FaultContext, node: Node, **settings: str) -> None:
+async def restart(context: FaultContext, node: Node, **settings: str) -> None:
+    """Stop a broker cleanly, and start it with further settings."""
     if code := await node.stop():
         context.violation(f"a clean stop of {node!r} exited with {code}: {log_tail(node)}")
     await node.launch(**settings)
@@ -144,7 +145,7 @@ async def rolling_upgrade(context: FaultContext, step: Step) -> None:
         await node.launch(**old)
     await context.wait_until_healthy()
     for node in context.nodes:
-        await _restart(context, node)
+        await restart(context, node)
 
 
 def _previous_version_env(directory: Path) -> dict[str, str]:

@@ -29,7 +29,7 @@ _NEED_GROUP_POLICY = frozenset(KNOWN) - {
     "kill-one", "kill-raft-leader", "kill-partition-leader", "kill-two", "kill-all", "kill-again", "pause",
     "pause-leader", "pause-two", "pause-briefly", "stall", "clock-jump", "rolling-restart", "held-dead", "quiet-dead",
     "cut-off", "deafened", "muted", "broken-link", "flapping", "loss", "slow-link", "port-cut", "port-delay",
-    "held-port-cut", "held-link-cut", "held-link-delay", *scaling.FAULTS, *tiered.FAULTS,
+    "held-port-cut", "held-link-cut", "held-link-delay", "undone-setting", *scaling.FAULTS, *tiered.FAULTS,
 }  # fmt: skip
 """The checks of all other faults may assume that every acknowledged record has been flushed."""
 

@@ -23,7 +23,7 @@ _SMALL_BROKER_LIMITS = {
     "FLYQ_STORAGE__FLUSH_THREADS": "1",
     "FLYQ_STORAGE__OPEN_SEGMENT_FILES": "16",
 }
-_BROKER_CHOICES = {
+BROKER_CHOICES = {
     "FLYQ_LOG__RETENTION_MS": ("30d", "-1"),
     "FLYQ_LOG__SEGMENT_BYTES": ("1MiB", "16MiB"),
     "FLYQ_LOG__INDEX_INTERVAL_BYTES": ("256", "1024"),
@@ -75,7 +75,7 @@ class Tuning(frozenset[str]):
     def of_broker(self, seed: int, broker_id: int) -> dict[str, str]:
         """Return the settings that only this broker has."""
         rng = random.Random(f"{seed} broker {broker_id}")
-        drawn = {name: rng.choice((*values, "")) for name, values in _BROKER_CHOICES.items()}
+        drawn = {name: rng.choice((*values, "")) for name, values in BROKER_CHOICES.items()}
         own = {name: value for name, value in drawn.items() if value and name not in self.broker}
         policy = ("group", "interval", "os")[(seed + broker_id) % 3]
         return self._when("broker-settings", own) | self._when(FLUSH_POLICIES, {"FLYQ_LOG__FLUSH_POLICY": policy})
