@@ -22,6 +22,7 @@ from flyq.cli.kubernetes.command import job
 from flyq.version import __version__
 from tests.support.commands import ROOT
 from tests.support.deployment.chart import CHART, PROVIDER, objects_in, pod_of, render, run, template
+from tests.support.kubernetes.pod_inputs import expand
 from tools.release import package_chart
 
 pytestmark = pytest.mark.privileged
@@ -285,6 +286,16 @@ def test_a_restore_has_no_deadline_and_no_schedule() -> None:
     assert backup["startingDeadlineSeconds"] == 600 and "suspend" not in backup
     assert restore["suspend"] and "Deadline" not in json.dumps(restore)
     assert restore["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["args"][-1] == "--replace"
+
+
+def test_dollar_signs_arrive_as_written() -> None:
+    text = "pa$$word$(POD_NAME)$"
+    backup = {"env": {"SECRET": text}, "location": f"s3://bucket/{text}", "restoreArgs": [text]}
+    objects = render({"config": {"broker": {"rack": text}}, "backup": EVERYTHING["backup"] | backup})
+    job = objects["CronJob/flyq-restore"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]
+    variables = {it["name"]: it.get("value") for it in (*pod_of(objects)["spec"]["containers"][0]["env"], *job["env"])}
+    written = [variables["FLYQ_KUBERNETES"], variables["SECRET"], *job["args"]]
+    assert sum(text in expand(value, {"POD_NAME": "flyq-0"}) for value in written) == 4
 
 
 def test_a_standby_neither_backs_up_nor_applies() -> None:

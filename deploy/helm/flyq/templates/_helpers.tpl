@@ -127,6 +127,11 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
+{{/* Quotes a variable's value or an argument, in which Kubernetes would expand $(NAME) and turn $$ into $. */}}
+{{- define "flyq.literal" -}}
+{{ if kindIs "invalid" . }}""{{ else }}{{ toString . | replace "$" "$$" | quote }}{{ end }}
+{{- end }}
+
 {{/* A Job's connection settings. Kubernetes starts its container once the brokers have created the Secrets. */}}
 {{- define "flyq.jobEnv" -}}
 - {name: FLYQ_BOOTSTRAP_SERVERS, value: "{{ include "flyq.serviceHost" . }}:7171"}

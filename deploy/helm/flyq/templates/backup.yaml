@@ -48,18 +48,18 @@ spec:
                 - --brokers={{ int $.Values.replicas }}
                 - backup
                 - restore
-                - {{ quote .location }}
+                - {{ include "flyq.literal" .location }}
                 - --yes
                 {{- if not $restore }}
                 - --standby
                 {{- end }}
                 {{- range .restoreArgs }}
-                - {{ quote . }}
+                - {{ include "flyq.literal" . }}
                 {{- end }}
                 {{- else }}
                 - backup
                 - create
-                - {{ quote .location }}
+                - {{ include "flyq.literal" .location }}
                 {{- with .keep }}
                 - --keep={{ int . }}
                 {{- end }}
@@ -70,7 +70,7 @@ spec:
               env:
                 {{- include "flyq.jobEnv" $ | nindent 16 }}
                 {{- range $key, $value := .env }}
-                - {name: {{ quote $key }}, value: {{ quote $value }}}
+                - {name: {{ quote $key }}, value: {{ include "flyq.literal" $value }}}
                 {{- end }}
                 {{- include "flyq.extra" (list "extraEnv" $.Values .) | indent 16 }}
               {{- if or .existingSecret .extraEnvFrom $.Values.extraEnvFrom }}

@@ -50,7 +50,7 @@ spec:
           args: [kubernetes, serve]
           env:
             - name: FLYQ_KUBERNETES
-              value: {{ include "flyq.settings" . | quote }}
+              value: {{ include "flyq.settings" . | include "flyq.literal" }}
             # For `kubectl exec POD -- flyq ...`
             - {name: FLYQ_CONFIG, value: /run/flyq/client.toml}
             - name: POD_NAME
