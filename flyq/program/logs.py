@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import logging
-import re
 import sys
 
+from flyq.model.log_escapes import escape_controls
 from flyq.model.masking import mask
 
 _FORMAT = "%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
-_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 class _Formatter(logging.Formatter):
@@ -22,7 +21,7 @@ class _Formatter(logging.Formatter):
         text = super().format(record)
         if record.name.partition(".")[0] == "flyq":
             text = mask(text)
-        return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", text)
+        return escape_controls(text, keeps_lines=True)
 
 
 def configure_logging(level: str) -> None:

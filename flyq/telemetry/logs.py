@@ -7,16 +7,15 @@ from __future__ import annotations
 
 import json
 import logging
-import re
 import sys
 from typing import Any, TextIO
 
+from flyq.model.log_escapes import escape_controls
 from flyq.model.masking import mask, mask_strings
 
 MAX_LINE = 8_000
 """The length limit of a message, in characters. In JSON, the limit applies separately to the traceback."""
 
-_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 _ROOT = "flyq"
 
 settings_log = logging.getLogger(f"{_ROOT}.settings")
@@ -28,7 +27,7 @@ def escape(text: str) -> str:
     """Truncate `text` to `MAX_LINE` characters and escape its control characters, so that it stays on one line."""
     if len(text) > MAX_LINE:
         text = text[:MAX_LINE] + f"... ({len(text) - MAX_LINE} more characters)"
-    return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", text)
+    return escape_controls(text, keeps_lines=False)
 
 
 class TextFormatter(logging.Formatter):

@@ -224,6 +224,10 @@ def _disk(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse
             f"its data directory is on {diagnostics.filesystem}: fsync may be less durable than on a local disk"
         )
         yield Finding(WARNING, codes.FILESYSTEM, subject, observation, "use a local disk with ext4 or xfs")
+    elif diagnostics.filesystem == "zfs":
+        observation = "its data directory is on zfs, where the disk reserve takes no space: a full disk may stay full"
+        advice = "keep free space that you can release, such as another dataset's reservation, or use ext4 or xfs"
+        yield Finding(WARNING, codes.FILESYSTEM, subject, observation, advice)
 
 
 def _is_still_slow(since_start: LatencyInfo, recent: LatencyInfo | None, limit_us: int) -> bool:

@@ -37,7 +37,7 @@ def test_text_has_one_line_per_event_with_fields() -> None:
 @pytest.mark.parametrize("form", ["text", "json"])
 def test_untrusted_input_cannot_inject_lines(form: str) -> None:
     logger, stream = logged(form)
-    logger.info("name %s", "a\n2026 INFO forged \x1b[31m\u2028\x85")
+    logger.info("name %s", "a\n2026 INFO forged \x1b[31m\u2028\x85\u061c\u200f\u202e\u2066")
     text = stream.getvalue()
     assert text.count("\n") == 1 and text.isascii()
     assert "\x1b" not in text

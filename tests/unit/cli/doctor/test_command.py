@@ -114,6 +114,7 @@ def test_a_healthy_broker() -> None:
             (ERROR, codes.DISK_FULL),
         ),
         ({"filesystem": "tmpfs"}, (WARNING, codes.FILESYSTEM)),
+        ({"filesystem": "zfs"}, (WARNING, codes.FILESYSTEM)),
         ({"filesystem": "nfs4"}, (WARNING, codes.FILESYSTEM)),
         ({"fsync": b.LatencyInfo(100, 1000, 1000, 500_000)}, (WARNING, codes.SLOW_FSYNC)),
         ({"loop_lag": b.LatencyInfo(100, 1000, 1000, 100_000)}, (WARNING, codes.LOOP_LAG)),
