@@ -167,7 +167,7 @@ class TieredNode(Node):
             led.propose_at = world.now + RETRY_SECONDS
             world.oracle.decided(self, partition, command)
             world.propose(self.id, command)
-        shortfalls = {self.id: OBJECT_BYTES} if self.disk_low else {}
+        shortfalls = {node.id: OBJECT_BYTES for node in world.nodes.values() if node.disk_low}
         offsets = eviction.share_shortfalls(shortfalls, [led.leader.evictable(self.now(), led.lost)])
         led.leader.low_disk_offset = offsets.get(partition, 0)
         if not led.is_confirming:
