@@ -31,6 +31,7 @@ _ARGUMENTS = {
 }
 """The `[client]` key for each argument."""
 
+_FILE_KEYS = ("authority", "certificate", "key", "token_file")
 _SECRET_KEYS = ("password", "token")
 _OWNER_KEYS = ("bootstrap_servers", "user", "token_url")
 """The keys that say whose secret a file has, and where it may be sent."""
@@ -70,6 +71,9 @@ def connection_settings(file: str | os.PathLike[str] | None = None) -> dict[str,
 def client_section(settings: Settings, path: str | None) -> ClientSection:
     """Return the `[client]` settings. A secret from the file at `path` remembers it, so that it is read again."""
     section: ClientSection = settings.section("client")
+    # An application that a command imports may change the directory.
+    files = {key: os.path.abspath(file) for key in _FILE_KEYS if (file := getattr(section, key))}
+    section = msgspec.structs.replace(section, **files)
     if path is None:
         return section
     from_file: dict[str, str] = {

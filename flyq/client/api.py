@@ -430,6 +430,7 @@ class Client:
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
         schedules: Iterable[Schedule] = (),
+        wait_for_topics: bool = False,
     ) -> Worker[K, V]:
         """Create a worker, which takes records from a queue and acknowledges each on its own.
 
@@ -441,6 +442,7 @@ class Client:
             key_deserializer: A codec, or a function that converts bytes to a key. It is not called for None.
             value_deserializer: The same for values.
             schedules: Periodic jobs. Each tick is sent once, however many open workers have its schedule.
+            wait_for_topics: Read missing topics once they are created, instead of raising `UnknownTopic`.
 
         Returns:
             The worker, which is a context manager.
@@ -458,6 +460,7 @@ class Client:
             ConsumerSettings(max_decompressed_bytes=max_decompressed_bytes),
             RecordDeserializer.of(key_deserializer, value_deserializer),
             schedules or (),
+            wait_for_topics,
         )
         self._workers = [*(each for each in self._workers if not each._has_ended), worker]
         return worker

@@ -12,3 +12,10 @@ def with_causes(error: BaseException | None, depth: int = 0) -> Iterator[BaseExc
     yield error
     for inner in error.exceptions if isinstance(error, BaseExceptionGroup) else (error.__cause__ or error.__context__,):
         yield from with_causes(inner, depth + 1)
+
+
+def members_of(error: BaseException) -> list[BaseException]:
+    """Return the exceptions in a group and its nested groups, or else the error itself."""
+    if not isinstance(error, BaseExceptionGroup):
+        return [error]
+    return [member for inner in error.exceptions for member in members_of(inner)]

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from ssl import SSLContext, SSLError
 
 from flyq.host.clock import SystemClock
+from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.model.errors import AuthenticationFailed, BrokerUnreachable, FlyqError, NotAuthorized
 from flyq.model.inputs.times import format_time_ms
 from flyq.security.tls.port_tls import client_certificate
@@ -37,7 +37,7 @@ async def certificate_refusal(address: str, context: SSLContext, error: BaseExce
     In TLS 1.3, the broker checks the certificate only after the client has finished its handshake. A reset can then
     discard its alert, so the certificate is examined too.
     """
-    certificate = await asyncio.to_thread(client_certificate, context)
+    certificate = await in_own_thread(client_certificate, context)
     if certificate is not None and certificate.expires_ms <= SystemClock().wall_ms():
         expiry = format_time_ms(certificate.expires_ms)
         return AuthenticationFailed(

@@ -210,6 +210,7 @@ class Client:
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
         schedules: Iterable[Schedule] = (),
+        wait_for_topics: bool = False,
     ) -> Worker[K, V]:
         schedules = list(schedules or ())
         options, connection = arguments(locals(), "topics"), self._ensure_connected()

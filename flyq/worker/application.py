@@ -53,21 +53,22 @@ def load_application(options: WorkerOptions) -> Application:
     handler = refuse_generator(handler)  # before further wrappers hide a decorated one
     if not takes_producer:
         _refuse_producer_options(options)
-    lifespan = None if options.lifespan is None else Lifespan(options.lifespan)
+    retry_on = tuple(_exception_class("--retry-on", reference) for reference in options.retry_on)
+    outage_on = tuple(_exception_class("--outage-on", reference) for reference in options.outage_on)
+    retry = options.retry(retry_on or (Exception,), outage_on)
+    lifespan = None if options.lifespan is None else Lifespan(options.lifespan, retry)
     if lifespan is not None and takes_state:
         handler = lifespan.bind(handler, is_coroutine)
     if uses_django:
         from flyq.worker import django_support
 
         handler = django_support.wrap_async(handler) if is_coroutine else django_support.wrap_plain(handler)
-    retry_on = tuple(_exception_class("--retry-on", reference) for reference in options.retry_on)
-    outage_on = tuple(_exception_class("--outage-on", reference) for reference in options.outage_on)
     application = Application(
         handler,
         is_coroutine,
         takes_producer,
         options.concurrency or (_TASKS if is_coroutine and not uses_django else _THREADS),
-        options.retry(retry_on or (Exception,), outage_on),
+        retry,
         load_codec("--key-codec", options.key_codec),
         load_codec("--value-codec", options.value_codec),
         () if options.schedules is None else _schedules(options.schedules),

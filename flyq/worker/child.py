@@ -48,6 +48,7 @@ def _serve(channel: Channel) -> None:
             options.configure_logging()
             if application.lifespan is not None:
                 stack.enter_context(application.lifespan.entered(runner.get_loop(), server.retire))
+                options.configure_logging()  # it may have disabled the loggers
         except FlyqError as error:
             channel.send(error)
             return

@@ -9,27 +9,35 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from contextvars import Context, copy_context
-from typing import Any
+from random import Random
+from typing import Any, cast
 
 from flyq.client.handlers.failure import describe
+from flyq.client.handlers.outages import Outage
+from flyq.client.handlers.verdict import is_caused_by
+from flyq.client.retry import Retry
+from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, UsageError
 from flyq.worker.importing import import_object
+from flyq.worker.options import log
 
 _DECORATORS = "decorate a generator function with @contextlib.contextmanager or @contextlib.asynccontextmanager"
 
 
 class Lifespan:
-    """Imports the object that `reference` names. Raises `FlyqError`.
+    """Imports the object that `reference` names. `retry` says which errors are outages. Raises `FlyqError`.
 
     Attributes:
         state: What the context manager has yielded.
     """
 
-    def __init__(self, reference: str) -> None:
+    def __init__(self, reference: str, retry: Retry) -> None:
+        self._retry = retry
         self.state: Any = None
         self._name = f"--lifespan {reference}"
         self._found = import_object("--lifespan", reference)
@@ -54,16 +62,7 @@ class Lifespan:
         The context manager never sees the block's exception, which would skip any code after a bare `yield`.
         `on_interrupted` is called if an asynchronous one ends early, as when a task of its task group fails.
         """
-        with self._reporting("at start-up"):
-            manager = loop.run_until_complete(self._create())
-        if not _is_context_manager(manager):
-            if inspect.iscoroutine(manager):
-                manager.close()
-            raise UsageError(f"{self._name} returned {type(manager).__name__}, not a context manager; {_DECORATORS}")
-        if isinstance(manager, AbstractAsyncContextManager):
-            manager = _InTask(manager, loop, on_interrupted)
-        with self._reporting("at start-up"):
-            self.state = manager.__enter__()
+        manager = self._enter_after_outage(loop, on_interrupted)
         pid, has_failed = os.getpid(), False
         try:
             yield
@@ -74,25 +73,62 @@ class Lifespan:
             if os.getpid() == pid:  # a fork must not close its parent's connections
                 self._exit(manager, has_failed)
 
+    def _enter_after_outage(
+        self, loop: asyncio.AbstractEventLoop, on_interrupted: Callable[[], None]
+    ) -> AbstractContextManager[Any]:
+        """Any process may start during an outage, because it may replace another."""
+        outage = None
+        while True:
+            try:
+                return self._enter(loop, on_interrupted)
+            except _NoContextManager as error:
+                raise UsageError(f"{self._name} returned {error}, not a context manager; {_DECORATORS}") from None
+            except (Exception, asyncio.CancelledError) as error:
+                outage = outage or Outage(boot_time() + self._retry._outage_seconds)
+                if (delay := self._delay_after(error, outage)) is None:
+                    raise self._reported("at start-up", error) from None
+                log.warning("%s waits for an outage to end: %s", self._name, describe(error).summary)
+            time.sleep(delay)
+
+    def _delay_after(self, error: BaseException, outage: Outage) -> float | None:
+        # Most context managers can be entered only once, so each try needs a new one.
+        if _is_context_manager(self._found) or not is_caused_by(error, self._retry.outage_on):
+            return None
+        outage.failures += 1
+        return outage.schedule(self._retry.pause(outage.failures, Random()), boot_time())
+
+    def _enter(
+        self, loop: asyncio.AbstractEventLoop, on_interrupted: Callable[[], None]
+    ) -> AbstractContextManager[Any]:
+        manager: Any = loop.run_until_complete(self._create())
+        if not _is_context_manager(manager):
+            if inspect.iscoroutine(manager):
+                manager.close()
+            raise _NoContextManager(type(manager).__name__)
+        if isinstance(manager, AbstractAsyncContextManager):
+            manager = _InTask(manager, loop, on_interrupted)
+        self.state = manager.__enter__()
+        return cast(AbstractContextManager[Any], manager)
+
     async def _create(self) -> Any:
         """A coroutine, because classes such as `aiohttp.ClientSession` need a running loop."""
         return self._found if _is_context_manager(self._found) else self._found()
 
     def _exit(self, manager: AbstractContextManager[Any], has_failed: bool) -> None:
         try:
-            with self._reporting("after start-up"):
-                manager.__exit__(None, None, None)
-        except FlyqError:
-            if not has_failed:  # otherwise the worker's own error decides the exit code
-                raise
-
-    @contextmanager
-    def _reporting(self, when: str) -> Iterator[None]:
-        try:
-            yield
+            manager.__exit__(None, None, None)
         except (Exception, asyncio.CancelledError) as error:
-            traceback.print_exc()
-            raise FlyqError(f"{self._name} failed {when}: {describe(error).summary}") from None
+            reported = self._reported("after start-up", error)
+            if not has_failed:  # otherwise the worker's own error decides the exit code
+                raise reported from None
+
+    def _reported(self, when: str, error: BaseException) -> FlyqError:
+        traceback.print_exception(error)
+        return FlyqError(f"{self._name} failed {when}: {describe(error).summary}")
+
+
+class _NoContextManager(Exception):
+    """Names the type of what the function has returned instead."""
 
 
 def _is_context_manager(value: object) -> bool:

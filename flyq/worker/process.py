@@ -96,6 +96,7 @@ class WorkerProcess:
             self._meter.histograms(),
             dict(self._events),
             has_hung_handler=run is not None and bool(run.attempts.hung),
+            records_in_outage=0 if run is None else run.outage_waiting_count(),
             failure=failure,
         )
 
@@ -126,6 +127,7 @@ class WorkerProcess:
         SignalHandler(signal.SIGTERM, self._cancel_start_up)
         stop_on_hangup()
         with self._application.lifespan.entered(loop, self._on_lifespan_interrupted):
+            self._options.configure_logging()  # it may have disabled the loggers
             yield
 
     def _cancel_start_up(self) -> None:
@@ -307,6 +309,7 @@ class WorkerProcess:
         options = self._options
         common: dict[str, Any] = {
             "group_id": options.group,
+            "wait_for_topics": options.wait_for_topics,
             "key_deserializer": application.key_codec,
             "value_deserializer": application.value_codec,
             "max_decompressed_bytes": MAX_DECOMPRESSED_BYTES,  # any stored record must be readable
@@ -318,7 +321,6 @@ class WorkerProcess:
         return client.consumer(
             options.topics,
             auto_offset_reset=options.auto_offset_reset,
-            wait_for_topics=options.wait_for_topics,
             max_poll_interval_ms=options.handler_timeout_ms,
             **common,
         )

@@ -1,37 +1,44 @@
 """Runs worker processes for `--processes` and `--reload`.
 
 Each child is a new interpreter that imports the application itself, so children share no connections. It sends its
-status through a pipe, and stops when that pipe closes, however the supervisor exits.
+status through a pipe, and stops when that pipe closes, however the supervisor exits. It is no child of
+`multiprocessing`, which would pass on its start method and take away standard input.
 """
 
 from __future__ import annotations
 
 import asyncio
-import multiprocessing
 import os
 import signal
 import sys
 from contextlib import suppress
-from multiprocessing.connection import Connection
-from multiprocessing.process import BaseProcess
+from multiprocessing.connection import Connection, Pipe
+from subprocess import Popen
 from typing import NamedTuple
 
+from flyq.host.children.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.children.process_group import describe_exit, reap_orphans
 from flyq.host.clock import boot_time
 from flyq.host.console.hangup import before_fatal_hangup
-from flyq.model.errors import FlyqError
-from flyq.program.exit_codes import FAILED, OK, exit_code_of
+from flyq.program.exit_codes import FAILED, OK
 from flyq.worker.options import WorkerOptions, log
-from flyq.worker.process import WorkerProcess, stop_on_hangup
-from flyq.worker.replacement import exit_for_supervisor
+from flyq.worker.process import stop_on_hangup
 from flyq.worker.status import Status
 
-_STATUS_SECONDS = 0.5
 _POLL_SECONDS = 0.1
 _RESTART_SECONDS = 1.0
 
 
-class _ChildError(NamedTuple):
+class ChildStart(NamedTuple):
+    """The first message to a child. Its application sees the `arguments` and `sys_path` of a single process."""
+
+    options: WorkerOptions
+    measured: bool
+    arguments: list[str]
+    sys_path: list[str]
+
+
+class ChildError(NamedTuple):
     """An error that a restart would only repeat."""
 
     message: str
@@ -46,7 +53,7 @@ class Supervisor:
         self._options = options
         self._measured = measured
         self._reload = reload
-        self._children: set[BaseProcess] = set()
+        self._children: set[Popen[bytes]] = set()
         self._exiting = asyncio.Event()
         self._reload_or_exit = asyncio.Event()
         self._kill_at: float | None = None
@@ -89,8 +96,7 @@ class Supervisor:
 
     def _signal_children(self, number: int) -> None:
         for child in self._children:
-            if child.pid is not None and child.is_alive():
-                os.kill(child.pid, number)
+            child.send_signal(number)
 
     async def _watch_files(self) -> None:
         from flyq.host.source_watch import changed_sources
@@ -112,18 +118,18 @@ class Supervisor:
                 self._exit_code = self._exit_code or failure.exit_code
                 self._stop_children()
 
-    async def _run_child(self, number: int) -> _ChildError | None:
+    async def _run_child(self, number: int) -> ChildError | None:
         child, pipe = self._start_child(number)
         restarts, loaded, failure, alive = self.statuses[number].restarts, False, None, True
         with pipe:
             while alive:
                 await asyncio.sleep(_POLL_SECONDS)
-                alive = child.is_alive()
+                alive = child.poll() is None
                 reap_orphans([each.pid for each in self._children])
                 with suppress(EOFError, OSError):
                     while pipe.poll():
                         message = pipe.recv()
-                        if isinstance(message, _ChildError):
+                        if isinstance(message, ChildError):
                             failure = message
                         else:
                             self.statuses[number], loaded = message._replace(restarts=restarts), True
@@ -131,49 +137,33 @@ class Supervisor:
                     child.kill()
         self._children.remove(child)
         self.statuses[number] = Status(boot_time(), restarts=restarts)
-        code = child.exitcode or 0
+        code = child.wait()
         ending = f"process {child.pid} {describe_exit(code)}"
         if failure is not None:
             return failure
         if self._kill_at is not None:
-            return None if code in (OK, -signal.SIGTERM) or not loaded else _ChildError(ending, FAILED)
+            return None if code in (OK, -signal.SIGTERM) or not loaded else ChildError(ending, FAILED)
         if not loaded and code >= 0:
-            return _ChildError(f"{ending} while it imported the application", FAILED)
+            return ChildError(f"{ending} while it imported the application", FAILED)
         log.warning("%s; starting another", ending)
         self.statuses[number] = Status(boot_time(), restarts=restarts + 1)
         await asyncio.sleep(_RESTART_SECONDS)
         return None
 
-    def _start_child(self, number: int) -> tuple[BaseProcess, Connection]:
+    def _start_child(self, number: int) -> tuple[Popen[bytes], Connection]:
         options = self._options
         if options.transactional_id is not None and number:
             options = options._replace(transactional_id=f"{options.transactional_id}.{number}")
-        context = multiprocessing.get_context("spawn")
-        receiver, sender = context.Pipe(duplex=False)
-        with sender:
-            child = context.Process(target=_child_main, args=(options, self._measured, sender))
-            child.start()
+        ours, theirs = Pipe()
+        with theirs:
+            # Ctrl-C must reach only the supervisor, or the child would count it twice.
+            child = Popen(
+                [*module_command("flyq.worker.supervised", interpreter_options()), str(theirs.fileno())],
+                env={**os.environ, **module_environment()},
+                pass_fds=[theirs.fileno()],
+                start_new_session=True,
+            )
         self._children.add(child)
-        return child, receiver
-
-
-def _child_main(options: WorkerOptions, measured: bool, pipe: Connection) -> None:
-    os.setsid()  # Ctrl-C must reach only the supervisor, or the child would count it twice
-    try:
-        process = WorkerProcess(options, exit_for_supervisor, measured=measured)
-        process.run_loop(_run_and_report(process, pipe))
-    except FlyqError as error:
-        with suppress(OSError):
-            pipe.send(_ChildError(error.message, exit_code_of(error)))
-        sys.exit(FAILED)
-
-
-async def _run_and_report(process: WorkerProcess, pipe: Connection) -> None:
-    running = asyncio.create_task(process.run())
-    while not running.done():
-        try:
-            pipe.send(process.status())
-        except OSError:  # the supervisor has exited
-            process.stop()
-        await asyncio.wait([running], timeout=_STATUS_SECONDS)
-    running.result()
+        with suppress(OSError):  # the child has ended already, which `_run_child` reports
+            ours.send(ChildStart(options, self._measured, sys.argv, sys.path))
+        return child, ours

@@ -20,7 +20,7 @@ SUPERVISED = {
     "cli/outbox/command.py: instance.run",
     "cli/perf.py: consumer.getone",
     "worker/supervisor.py: _watch_files",
-    "worker/supervisor.py: process.run",
+    "worker/supervised.py: process.run",
     "client/admin/executor.py: _wait_until_hung",
     "client/cluster/producer_registry.py: flush",
     "client/coroutines.py: run_returned",

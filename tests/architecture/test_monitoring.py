@@ -13,6 +13,7 @@ from flyq.cli.exporter import metrics as exporter_names
 from flyq.cli.outbox import metrics as outbox
 from flyq.model.errors import error_table
 from flyq.telemetry.catalogue import METRICS
+from flyq.worker import status as worker
 from tests.support.programs.prometheus import rules
 from tools.dashboards import DASHBOARDS
 from tools.write_dashboards import DIRECTORY, files
@@ -25,7 +26,7 @@ PROMETHEUS = ROOT / "deploy" / "prometheus"
 OF_TARGETS = {"cluster", "instance", "job", "le"}
 """Labels that Prometheus and its configuration add."""
 KNOWN = {name: {*metric.labels} for name, metric in exporter_names.ALL.items()} | {"up": set()}
-KNOWN |= {metric.name: {*metric.labels} for metric in outbox.METRICS}
+KNOWN |= {metric.name: {*metric.labels} for metric in (*outbox.METRICS, *worker.METRICS)}
 KNOWN |= {rule["record"]: set() for rule in rules() if "record" in rule}
 HISTOGRAMS = [name for name, metric in METRICS.items() if metric.kind == "histogram"]
 KNOWN |= {name + end: KNOWN[name] for name in HISTOGRAMS for end in ("_bucket", "_sum", "_count")}

@@ -14,6 +14,7 @@ from flyq.client.admin.cluster import ClusterAdmin
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.admin.planner import Planner
 from flyq.client.cluster.connection import Connection
+from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.model.disk_headroom import usable_bytes
 from flyq.model.errors import (
     FlyqError,
@@ -162,7 +163,7 @@ class ReassignmentAdmin:
             planner.drain(selected, drain)
 
         # Planning takes seconds for the largest clusters, so it must not run on the event loop.
-        await asyncio.to_thread(compute)
+        await in_own_thread(compute)
         return await self._with_progress(_retargeted(selected, planner.replicas))
 
     async def reassign(

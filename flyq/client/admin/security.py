@@ -5,7 +5,6 @@ New passwords and tokens stay in the client; the cluster receives only SCRAM ver
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import secrets
 from collections.abc import Iterable, Sequence
@@ -17,6 +16,7 @@ from msgspec.structs import astuple
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.cluster.connector import ClientConnector
 from flyq.host.clock import SystemClock
+from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.model.errors import FlyqError, UnknownToken, UsageError, error_from_code
 from flyq.model.messages import security as s
 from flyq.model.security import MAX_PASSWORD_OVERLAP_MS, SCRAM_ITERATIONS, Acl, Operation, ScramHash, check_denied_name
@@ -216,7 +216,7 @@ async def _scram_verifiers(
 
     async def derive(algorithm: ScramHash, salt: s.ScramSalt | None) -> tuple[Any, ...]:
         salt = salt or s.ScramSalt(secrets.token_bytes(SALT_BYTES), SCRAM_ITERATIONS)
-        return astuple(await asyncio.to_thread(make_credential, password, salt.salt, salt.iterations, algorithm))
+        return astuple(await in_own_thread(make_credential, password, salt.salt, salt.iterations, algorithm))
 
     sha256, sha512 = await derive(ScramHash.SHA_256, sha256_salt), await derive(ScramHash.SHA_512, sha512_salt)
     if saslprep(password) != password:

@@ -17,6 +17,7 @@ from flyq.client.credentials.login import Login
 from flyq.client.events import log
 from flyq.client.settings import ClientSettings
 from flyq.host.clock import boot_time
+from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.host.reloading import Reloading
 from flyq.model.errors import AuthenticationFailed, BrokerUnreachable, FlyqError, may_be_written
 from flyq.model.messages.core import MetadataRequest, MetadataResponse
@@ -64,7 +65,7 @@ class ClientConnector:
         """Read the credential files for the first time. Raises `ConfigError`."""
         if ssl := self._ssl:
             if isinstance(ssl, str | bool):
-                ssl = await asyncio.to_thread(client_tls, ssl if isinstance(ssl, str) else "")
+                ssl = await in_own_thread(client_tls, ssl if isinstance(ssl, str) else "")
             self._tls = reloading_tls(ssl)
         await self._login.secret()
 

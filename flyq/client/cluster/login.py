@@ -22,6 +22,7 @@ from flyq.client.cluster.connection import Connection, Connector
 from flyq.client.credentials.login import Login as Login
 from flyq.client.credentials.tokens import StoredToken, TokenSource, bearer_message, checked_token
 from flyq.host.clock import boot_time
+from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import AuthenticationFailed, ConnectionLost, FlyqError, RequestTimedOut
 from flyq.model.messages.authenticate import OAUTHBEARER, SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
@@ -159,7 +160,7 @@ async def _scram_login(
         return await connection.call(AUTHENTICATE, message, AuthenticateResponse, timeout=timeout + max_delay_ms / 1000)
 
     response = await exchange(scram.first())
-    proof = await asyncio.to_thread(scram.final, response.data)
+    proof = await in_own_thread(scram.final, response.data)
     response = await exchange(proof, _MAX_FAILURE_DELAY_MS if max_failure_delay_ms is None else max_failure_delay_ms)
     scram.check(response.data)
     connection.principal = response.principal

@@ -53,6 +53,7 @@ from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings
 from flyq.host.clock import stopwatch
+from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.model.errors import (
     ClientClosed,
     CorruptBatch,
@@ -927,7 +928,7 @@ class Consumer(Generic[K, V]):
             if self._min_timestamp is not None and (skipped := skip_older(data, self._min_timestamp)):
                 records, size, next_offset = skipped
             else:
-                records, size, next_offset = read_inline(*arguments) or await asyncio.to_thread(read_run, *arguments)
+                records, size, next_offset = read_inline(*arguments) or await in_own_thread(read_run, *arguments)
         except (CorruptBatch, UnsupportedCodec) as error:
             if state.generation != generation:
                 return None

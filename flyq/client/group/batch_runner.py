@@ -129,8 +129,8 @@ class BatchRunner(Runner):
         super()._continue_without(call, failure)
 
     def _retry_delay(self, record: ConsumerRecord, attempt: int, failure: Failure) -> float | None:
-        if type(record) is HandlerBatch and failure.is_refusal and failure.delay is None:
-            failure = failure._replace(is_retriable=False)  # another attempt would only repeat the valid output
+        if type(record) is HandlerBatch and (failure.is_refusal or failure.is_too_slow) and failure.delay is None:
+            failure = failure._replace(is_retriable=False)  # another attempt would only repeat its valid part
         return super()._retry_delay(record, attempt, failure)
 
     async def _after_last_attempt(self, item: Item, failure: Failure) -> State:

@@ -15,6 +15,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier
 from flyq.client.group.member import FindCoordinator, Send
 from flyq.client.group.membership import Membership
+from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.host.concurrency.tasks import start_loop
 from flyq.host.concurrency.threads import loop_thread, new_event_loop
 from flyq.model.errors import (
@@ -106,7 +107,7 @@ class Heartbeats:
         if self._thread is None:
             return
         self._call(self._set_stop)
-        await asyncio.to_thread(self._thread.join, CLOSE_SECONDS + 1)
+        await in_own_thread(self._thread.join, CLOSE_SECONDS + 1)
 
     def _set_stop(self) -> None:
         assert self._stop is not None

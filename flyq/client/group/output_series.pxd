@@ -10,7 +10,7 @@ cdef class OutputSeries(Series):
     cdef Outputs _outputs
     cdef OutputTracker _tracker
     cdef object _buffer, _producer, _on_lost_output
-    cdef raw.i64 _max_bytes
+    cdef double _max_bytes
     cdef bint _keeps_records
 
     cpdef object begin(self, Call call)

@@ -325,7 +325,7 @@ class Attempts:
             if _is_same(hung.record, call.record) and (frame := sys._current_frames().get(hung.thread or 0)):
                 error.add_note("Its thread is at:\n" + "".join(traceback.format_stack(frame, 10)).rstrip())
         # `outage_on` may name `OSError`, which includes this error, but a slow handler shows no outage.
-        return assess(error, call, self._settings.retry)._replace(is_declared_outage=False)
+        return assess(error, call, self._settings.retry)._replace(is_declared_outage=False, is_too_slow=True)
 
     def is_hung(self, record: ConsumerRecord) -> bool:
         return any(_is_same(call.record, record) for call in self.hung)

@@ -8,13 +8,12 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from gzip import BadGzipFile
 from typing import Any, NamedTuple, TypeVar, cast
 
-from flyq.client.error_causes import with_causes
+from flyq.client.error_causes import members_of, with_causes
 from flyq.client.handler_batches import undecodable_index
 from flyq.client.handlers.call import Call
-from flyq.client.handlers.control import Fail, RetryAfter
+from flyq.client.handlers.verdict import Verdict, classify, is_caused_by
 from flyq.client.producer.attempt import OUTPUT_TOPIC
 from flyq.client.producer.misuse import affects_every_record
 from flyq.client.records import ConsumerRecord
@@ -27,7 +26,6 @@ from flyq.model.errors import (
     KeyRequired,
     RecordTooLarge,
     RejectedByValidator,
-    UndecodableRecord,
     UnsupportedCodec,
 )
 
@@ -37,8 +35,6 @@ _MAX_TEXT_LENGTH = 1_000
 _MAX_ENTRY_BYTES = 600
 """The limit for one frame or message of a traceback, so that a long message does not displace the frames."""
 _MAX_TRACEBACK_BYTES = 65_536
-_MAX_CAUSE_DEPTH = 10
-"""Causes can form a cycle."""
 _REFUSALS = (InvalidBatch, InvalidRecord, KeyRequired, RecordTooLarge, RejectedByValidator, UnsupportedCodec)
 
 
@@ -54,7 +50,7 @@ class Failure(NamedTuple):
 
     Attributes:
         error: The exception, or None if it stayed in a child process or cannot be formatted.
-        summary: Its class and message.
+        summary: Its class and message, or those of a group's members.
         text: Its `repr`.
         is_retriable: Whether the record gets another attempt.
         delay: The seconds until then, or None for the policy's backoff.
@@ -69,6 +65,7 @@ class Failure(NamedTuple):
         is_decoder_outage: Whether the decoder lacked a service, so that a last attempt is repeated.
         is_declared_outage: Whether `Retry.outage_on` names its cause, so that the call uses no attempt.
         is_refusal: Whether a record that the handler sent is invalid, so that sending it again cannot succeed.
+        is_too_slow: Whether it has exceeded the time limit.
         undecodable_index: The place in a `HandlerBatch` of a record that could not be decoded. The handler did not run.
     """
 
@@ -90,6 +87,7 @@ class Failure(NamedTuple):
     is_decoder_outage: bool = False
     is_declared_outage: bool = False
     is_refusal: bool = False
+    is_too_slow: bool = False
     undecodable_index: int | None = None
 
     @property
@@ -130,8 +128,9 @@ def describe(error: BaseException) -> Failure:
     """Return a final failure. Never raises."""
     if type(error) is Failed:
         return error.failure
-    name = type(error).__name__
-    summary = _printable(_or_default(lambda: f"{name}: {error}", name))
+    members = _or_default(lambda: members_of(error), [error])  # a group's own message names no cause
+    name = type(members[0]).__name__
+    summary = _printable("; ".join(dict.fromkeys(map(_summary_of, members))))
     text = _printable(_or_default(lambda: f"{error!r}", summary))
     entries = _or_default(lambda: traceback.format_exception(error), [])
     is_loggable = bool(entries) and _or_default(lambda: bool(error), False)
@@ -139,6 +138,11 @@ def describe(error: BaseException) -> Failure:
         entries = [*_or_default(lambda: traceback.format_tb(error.__traceback__), []), summary]
     trace = b"".join(shorten(entry.encode("utf-8", "replace"), _MAX_ENTRY_BYTES) for entry in entries)
     return Failure(error if is_loggable else None, name, summary, text, shorten(trace.rstrip(), _MAX_TRACEBACK_BYTES))
+
+
+def _summary_of(error: BaseException) -> str:
+    name = type(error).__name__
+    return _printable(_or_default(lambda: f"{name}: {error}", name))
 
 
 def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
@@ -156,22 +160,21 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
         cause = error
         error = RuntimeError(f"the handler raised {describe(cause).text}")
         error.__cause__ = cause
-    default_decision = call.number < call.limit, None
-    is_retriable, delay = _or_default(lambda: _decide(error, call, retry), default_decision)
+    verdict = _or_default(lambda: classify(error, call, retry), Verdict(call.number < call.limit))
     causes = _or_default(lambda: [cause for cause in with_causes(error) if isinstance(cause, FlyqError)], [])
     is_misuse = _or_default(lambda: affects_every_record(error), False)
     is_closed = any(isinstance(cause, ClientClosed) for cause in causes)
     may_pass = not is_misuse and not is_closed  # waiting repairs neither, whatever `outage_on` names
     return describe(error)._replace(
-        is_retriable=is_retriable,
-        delay=delay,
+        is_retriable=verdict.is_retriable,
+        delay=verdict.delay,
         affects_every_record=is_misuse,
         is_closed=is_closed,
         output_errors=_or_default(lambda: tuple(cause for cause in causes if OUTPUT_TOPIC in cause.details), ()),
         log_scope=call.log_scope,
-        is_decoder_outage=_or_default(lambda: _is_decoder_outage(error, call), False),
-        is_declared_outage=may_pass and _or_default(lambda: _is_caused_by(error, retry.outage_on), False),
-        is_refusal=_or_default(lambda: _is_caused_by(error, _REFUSALS), False),
+        is_decoder_outage=verdict.is_decoder_outage,
+        is_declared_outage=may_pass and verdict.is_declared_outage,
+        is_refusal=_or_default(lambda: is_caused_by(error, _REFUSALS), False),
     )
 
 
@@ -182,40 +185,6 @@ def _drop_calling_frames(error: BaseException) -> None:
         entry = entry.tb_next
     if entry is not None:
         BaseException.with_traceback(error, entry)
-
-
-def _decide(error: BaseException, call: Call, retry: Retry) -> tuple[bool, float | None]:
-    """Return whether another attempt follows, and the delay of a `RetryAfter`."""
-    is_undecodable = isinstance(error, UndecodableRecord) and error.record is call.record
-    raised = error.__cause__ if is_undecodable else error
-    while isinstance(raised, ExceptionGroup) and len(raised.exceptions) == 1:  # from a task group
-        raised = raised.exceptions[0]
-    if isinstance(raised, RetryAfter):
-        return call.number < call.limit, float(raised.seconds)
-    is_malformed = is_undecodable and not (_is_decoder_outage(error, call) or _is_io_error(raised))
-    if isinstance(raised, Fail) or is_malformed:
-        return False, None
-    candidates = with_causes(error) if is_undecodable else [error]
-    return any(isinstance(each, Exception) and retry.may_follow(call.number, each) for each in candidates), None
-
-
-def _is_decoder_outage(error: BaseException, call: Call) -> bool:
-    return isinstance(error, UndecodableRecord) and error.record is call.record and error.retry_after is not None
-
-
-def _is_caused_by(error: BaseException | None, kinds: tuple[type[Exception], ...], depth: int = 0) -> bool:
-    """Follows only explicit causes. If `run` is called in an `except` block, every error has that block's context."""
-    if error is None or isinstance(error, Fail) or depth > _MAX_CAUSE_DEPTH:
-        return False
-    if isinstance(error, kinds):
-        return True
-    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else [error.__cause__]
-    return any(_is_caused_by(each, kinds, depth + 1) for each in inner)
-
-
-def _is_io_error(error: BaseException | None) -> bool:
-    """Whether a decoder may have failed for lack of a resource. HTTP and database clients wrap their `OSError`."""
-    return any(isinstance(c, OSError) and not isinstance(c, BadGzipFile | ValueError) for c in with_causes(error))
 
 
 def _or_default(function: Callable[[], T], default: Any) -> T:

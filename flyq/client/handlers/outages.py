@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from flyq.client.decoder_outages import MIN_RETRY_SECONDS
 
 _MAX_JOBS = 100_000
+_OVERDUE_SECONDS = 10.0
 _STALE_SECONDS = 3_600.0
 """A job that has not failed again this long after it was due has probably been finished, maybe by another worker."""
 
@@ -58,6 +59,10 @@ class JobOutages:
         if len(self._outages) < self._capacity:
             self._outages[job] = outage
         return outage
+
+    def waiting_count(self, now: float) -> int:
+        """Return the number of jobs that wait. One that is overdue has probably been finished."""
+        return sum(now < outage.due + _OVERDUE_SECONDS for outage in self._outages.values())
 
     def forget(self, job: Hashable) -> None:
         self._outages.pop(job, None)

@@ -28,13 +28,13 @@ class Window:
         is_closed: Whether no attempt may start, because an earlier timeout could fail its sends.
     """
 
-    def __init__(self, buffer_memory: int) -> None:
+    def __init__(self, buffer_memory: float) -> None:
         self._target = _TARGET_SECONDS
         self.size = min(_INITIAL_SIZE, MAX_SIZE)
         self.used = 0
         self.is_slow = False
         self.is_closed = False
-        self._max_bytes = buffer_memory // 4  # running handlers need the rest for `send_nowait`
+        self._max_bytes = buffer_memory / 4  # running handlers need the rest for `send_nowait`
 
     def has_room(self, uncollected: raw.i64, buffered_bytes: raw.i64) -> bool:
         """Whether an attempt may start, if `uncollected` others have returned but are not in `used` yet."""

@@ -29,6 +29,7 @@ class Routes:
         self._shared = shared
         self._topics = topics
         self._is_stale = asyncio.Event()
+        self._missing: set[str] = set()
         self._avoid: set[int] = set()
         self._report_at: dict[PartitionKey, float] = {}  # of each partition without a leader; `inf` once reported
 
@@ -43,7 +44,8 @@ class Routes:
             avoid, self._avoid = self._avoid, set()
             try:
                 await self._cluster.refresh(self._topics, avoid)
-                if not self.leaders:  # the first fetch may bring a delayed job
+                # A topic's first fetch may bring a delayed job.
+                if not self.leaders or not self._missing.isdisjoint(self._cluster.cache.topics):
                     await self._shared.retentions.refresh(self._cluster, self._topics)
                 self._update()
             except FlyqError as error:
@@ -67,13 +69,16 @@ class Routes:
         leaders: dict[PartitionKey, int | None] = {}
         for name in self._topics:
             if (view := cache.topics.get(name)) is not None:
+                self._missing.discard(name)
                 self.names[view.topic_id] = name
                 leaders |= {(view.topic_id, number): each.leader for number, each in enumerate(view.partitions)}
                 continue
             error = cache.errors.get(name)
             if not isinstance(error, UnknownTopic):  # the topic may still exist, and with it the locks
                 leaders |= {key: leader for key, leader in self.leaders.items() if self.names[key[0]] == name}
-            if error is not None and not error.retriable and self._shared.jobs.is_active:
+            if isinstance(error, UnknownTopic) and self._shared.waits_for_topics:
+                self._report_missing(name)
+            elif error is not None and not error.retriable and self._shared.jobs.is_active:
                 self._shared.fail(error)
         if None in leaders.values():
             self._is_stale.set()
@@ -81,6 +86,12 @@ class Routes:
         if leaders != self.leaders:
             self.leaders = leaders
             self._shared.wake_driver()
+
+    def _report_missing(self, name: str) -> None:
+        if name not in self._missing:
+            self._missing.add(name)
+            message = f"topic {name!r} does not exist; its jobs will be fetched once it is created"
+            self._shared.emit("fetch_failed", message, broker=None, error="UnknownTopic")
 
     def _report_leaderless(self, leaders: dict[PartitionKey, int | None], now: float) -> None:
         """No fetch is sent for these partitions, so no error would explain why their jobs wait."""

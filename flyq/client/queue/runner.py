@@ -265,6 +265,9 @@ class JobRunner(HandlerRun):
         self._jobs.finish(job, RETURN, delay_ms)
         return True
 
+    def outage_waiting_count(self) -> int:
+        return self._outages.waiting_count(boot_time())
+
     def _wait_for_outage(self, job: LockedJob, failure: Failure) -> bool:
         """Return the job to its queue without using an attempt if an outage has failed it. Return whether it waits."""
         key = job.key, job.record.offset

@@ -43,6 +43,7 @@ class Shared:
 
     def __init__(self, group: bytes, job_seconds: float, events: Notifier, producers: ProducerRegistry) -> None:
         self.group = group
+        self.waits_for_topics = False
         self.jobs = SharedJobs(job_seconds, lambda: self.wake_driver())
         self.gate = OutputGate(producers, NOT_ACCEPTED)
         self.gate.on_refusal = lambda: self.on_change()

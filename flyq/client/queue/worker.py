@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from concurrent.futures import Executor
+from contextlib import nullcontext, suppress
 from datetime import timedelta
 from types import TracebackType
 from typing import Any, Generic, Literal
@@ -29,7 +30,15 @@ from flyq.client.records import Handler, ProducingHandler
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.client.settings import ConsumerSettings, GroupSettings
-from flyq.model.errors import ClientClosed, DeliveryFailed, FlyqError, InvalidRecordState, RequestTimedOut, UsageError
+from flyq.model.errors import (
+    ClientClosed,
+    DeliveryFailed,
+    FlyqError,
+    InvalidRecordState,
+    RequestTimedOut,
+    UnknownTopic,
+    UsageError,
+)
 from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
 from flyq.model.messages.share import ABANDON, RELEASE, RETURN
 from flyq.records.type_variables import K, V
@@ -61,6 +70,7 @@ class Worker(Generic[K, V]):
         settings: ConsumerSettings,
         deserializer: RecordDeserializer | None,
         schedules: Iterable[Schedule] = (),
+        wait_for_topics: bool = False,
     ) -> None:
         if not 1 <= len(topics) <= MAX_SUBSCRIBED_TOPICS:
             raise UsageError(f"a worker needs 1 to {MAX_SUBSCRIBED_TOPICS} topics, not {len(topics)}")
@@ -71,6 +81,7 @@ class Worker(Generic[K, V]):
         self._time_limit = TimeLimit(job_timeout_ms / 1000, "job_timeout_ms")
         self._deserializer = deserializer
         self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events, cluster.producers)
+        self._shared.waits_for_topics = wait_for_topics
         self._jobs = self._shared.jobs
         self._session = WorkerSession(cluster, heartbeats, self._shared, topics, settings)
         self._schedulers = [Scheduler(cluster, heartbeats, *each) for each in by_topic(schedules).items()]
@@ -100,12 +111,13 @@ class Worker(Generic[K, V]):
         """Join the group and start the schedules, unless already started. Only `run` and iteration fetch jobs.
 
         Raises:
-            UnknownTopic: A topic does not exist.
+            UnknownTopic: A topic does not exist, and `wait_for_topics` is not set.
             WrongGroupType: `group_id` belongs to a consumer group.
             NotAuthorized: The user may not read the group or a topic, or create the schedules' topic and group.
         """
         for topic in self._topics:
-            await self._cluster.topic(topic)
+            with suppress(UnknownTopic) if self._shared.waits_for_topics else nullcontext():
+                await self._cluster.topic(topic)
         self._check_open()
         if not self._is_started:
             self._is_started = True

@@ -115,8 +115,13 @@ def test_a_failed_delivery_fails_the_handler_call(flyq, worker, topic):
     flyq("admin", "topics", "create", out, "-p", 1)
     flyq("produce", topic, "-k", "k", "send", "send_nowait", "send_many", "good")
     process = worker("jobs:misroute", "--attempts=1", f"--dead-letter-topic={out}")
-    assert flyq("consume", out, "-o", "start", "-n", 1).out == b"send\n"
-    assert flyq("consume", out, "-o", "start", "-n", 4).out.split() == [b"send", b"send_nowait", b"send_many", b"done"]
+
+    def stored():
+        return flyq("consume", out, "-o", "start", "-e").out.split()
+
+    # The output of the key's last record may precede a refusal too, and is then repeated.
+    block_until(lambda: stored()[-2:] == [b"send_many", b"done"])
+    assert [value for value in stored() if value != b"done"] == [b"send", b"send_nowait", b"send_many"]
     assert stop(process)[0] == 0
 
 

@@ -182,6 +182,7 @@ CASES = [
         {SCHEDULERS: (1, -1), 'flyq_partition_high_watermark{topic="flyq-schedules-t"}': (9, 0)}, {SCHEDULERS: (1, 0)},
     ),
     above_zero("FlyqQueueAtLimit", 1, f"flyq_queue_at_limit{{{AT}}}"),
+    above_zero("FlyqWorkerOutage", 5, 'flyq_worker_records_in_outage{group="g"}'),
     above_zero("FlyqDeadLetters", 1, f"flyq_dead_letters_waiting{{{AT}}}"),
     *retention("DeadLetters", "flyq_dead_letters_retention_ratio", "flyq_dead_letters_removed_total"),
     *retention("Jobs", "flyq_queue_retention_ratio", 'flyq_queue_outcomes_total{outcome="removed"}'),

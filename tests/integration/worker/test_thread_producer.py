@@ -115,7 +115,7 @@ async def test_it_refuses_the_event_loop_and_an_attempt_that_has_ended(producer)
         producer.send_and_wait("t", b"")
 
     def send():
-        current_call.set(call := Call(None, 1, None))
+        current_call.set(call := Call(None, 1, 1))
         producer.send("t", b"")
         call.is_abandoned = True
         producer.send("t", b"")

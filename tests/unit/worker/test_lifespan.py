@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, closing, contextmanager, nullcontext
 
 import pytest
 
+from flyq import Retry
 from flyq.model.errors import FlyqError, NotAvailable, UsageError
 from flyq.worker import lifespan as module
 
@@ -21,7 +22,7 @@ def loop():
 def load(monkeypatch):
     def load(found):
         monkeypatch.setattr(module, "import_object", lambda option, reference: found)
-        return module.Lifespan("app:life")
+        return module.Lifespan("app:life", Retry())
 
     return load
 

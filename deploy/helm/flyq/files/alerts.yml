@@ -1,6 +1,7 @@
 # Generated from deploy/prometheus/alerts.yml by tools/write_docs.py. Do not edit.
 # Alert rules. `runbook` links to the fix. Severities: critical = act now, warning = act today, info = may be intended.
 # Detecting lag that grows without commits requires flyq exporter, and the outbox rules need flyq outbox relay --listen.
+# FlyqWorkerOutage needs flyq worker --listen.
 # Other conditions need only the brokers.
 # List topics that must always receive records in FlyqTopicSilent.
 # The durations suit a scrape interval of 15 seconds.
@@ -550,6 +551,16 @@ groups:
           summary: "Queue {{ $labels.group }} delivers no new jobs from a partition of {{ $labels.topic }}"
           description: "Too many jobs are unfinished, usually because they wait for a retry."
           runbook: docs/runbook.md#queue-limit
+
+      - alert: FlyqWorkerOutage
+        # Workers may take turns with a queue's jobs.
+        expr: max by (cluster, group) (max_over_time(flyq_worker_records_in_outage[1m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Records of group {{ $labels.group }} wait for an outage to end"
+          description: "A service that the handler needs is unavailable. The worker's log names the exception."
+          runbook: docs/runbook.md#worker-outage
 
       - alert: FlyqDeadLetters
         expr: sum by (cluster, topic) (flyq_dead_letters_waiting) > 0

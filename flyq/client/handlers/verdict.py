@@ -1,0 +1,67 @@
+"""Classifies a handler's exception. An exception group counts as its members, whatever their number."""
+
+from __future__ import annotations
+
+from gzip import BadGzipFile
+from typing import NamedTuple
+
+from flyq.client.error_causes import members_of, with_causes
+from flyq.client.handlers.call import Call
+from flyq.client.handlers.control import Fail, RetryAfter
+from flyq.client.retry import Retry
+from flyq.model.errors import UndecodableRecord
+
+_MAX_CAUSE_DEPTH = 10
+"""Causes can form a cycle."""
+
+Kinds = tuple[type[Exception], ...]
+
+
+class Verdict(NamedTuple):
+    """See the attributes of `Failure` with the same names."""
+
+    is_retriable: bool
+    delay: float | None = None
+    is_decoder_outage: bool = False
+    is_declared_outage: bool = False
+
+
+def classify(error: BaseException, call: Call, retry: Retry) -> Verdict:
+    """Decide what the failure of an attempt means for its record. The exception's own methods may raise."""
+    if not (isinstance(error, UndecodableRecord) and error.record is call.record):
+        members = members_of(error)
+        is_retriable, delay = _next_attempt(members, [error, *members], call, retry)
+        return Verdict(is_retriable, delay, is_declared_outage=is_caused_by(error, retry.outage_on))
+    causes, is_decoder_outage = list(with_causes(error)), error.retry_after is not None
+    may_be_malformed = not is_decoder_outage and not any(isinstance(each, OSError) and each.errno for each in causes)
+    # Decompressors and image libraries raise `OSError` for bad data, so only a narrower class shows an outage.
+    kinds = tuple(kind for kind in retry.outage_on if not (may_be_malformed and issubclass(BadGzipFile, kind)))
+    candidates = causes if is_decoder_outage or any(map(_is_io_error, causes)) else []
+    is_retriable, delay = _next_attempt(members_of(error.__cause__ or error), candidates, call, retry)
+    return Verdict(is_retriable, delay, is_decoder_outage, is_caused_by(error, kinds))
+
+
+def _next_attempt(
+    raised: list[BaseException], candidates: list[BaseException], call: Call, retry: Retry
+) -> tuple[bool, float | None]:
+    """Return whether another attempt follows, and the delay of a `RetryAfter`. `Retry.on` must name a candidate."""
+    if any(isinstance(each, Fail) for each in raised):
+        return False, None
+    if delays := [float(each.seconds) for each in raised if isinstance(each, RetryAfter)]:
+        return call.number < call.limit, max(delays)
+    return any(isinstance(each, Exception) and retry.may_follow(call.number, each) for each in candidates), None
+
+
+def is_caused_by(error: BaseException | None, kinds: Kinds, depth: int = 0) -> bool:
+    """Follows only explicit causes. If `run` is called in an `except` block, every error has that block's context."""
+    if error is None or isinstance(error, Fail) or depth > _MAX_CAUSE_DEPTH:
+        return False
+    if isinstance(error, kinds):
+        return True
+    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else [error.__cause__]
+    return any(is_caused_by(each, kinds, depth + 1) for each in inner)
+
+
+def _is_io_error(error: BaseException) -> bool:
+    """Whether a decoder may have failed for lack of a resource. HTTP and database clients wrap their `OSError`."""
+    return isinstance(error, OSError) and not isinstance(error, BadGzipFile | ValueError)
