@@ -169,7 +169,8 @@ class TieredNode(Node):
             world.propose(self.id, command)
         shortfalls = {node.id: OBJECT_BYTES for node in world.nodes.values() if node.disk_low}
         offsets = eviction.share_shortfalls(shortfalls, [led.leader.evictable(self.now(), led.lost)])
-        led.leader.low_disk_offset = offsets.get(partition, 0)
+        # A demand inside an object, as after a change of the leader, would otherwise be rare.
+        led.leader.low_disk_offset = max(0, offsets.get(partition, 0) - world.steps % 2)
         if not led.is_confirming:
             self._confirm(partition, led)
         if world.now >= led.repair_at:
