@@ -84,7 +84,11 @@ async def _coordinator(call: Call, key_type: int, key: str) -> t.Coordinator:
             raise NotAvailable(found.message or f"the coordinator, broker {found.coordinator}, {lacking}")
     except FlyqError as error:
         codes = _FIND_TRANSACTION_ERRORS if key_type == _TRANSACTION_KEY else _FIND_ERRORS
-        return t.Coordinator(key, error_code=kafka_code(error, codes), error_message=error.message)
+        code = kafka_code(error, codes)
+        if key_type == _TRANSACTION_KEY and code is Code.INVALID_REQUEST and call.session.is_librdkafka:
+            # librdkafka silently retries any other error. With this one it stops, and reports the message.
+            code = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        return t.Coordinator(key, error_code=code, error_message=error.message)
     return t.Coordinator(key, found.coordinator, node.host, node.port)
 
 

@@ -29,11 +29,16 @@ RETRY_SECONDS = 10.0
 """No attempt begins later than this, so that the response precedes the client's timeout of 30 seconds."""
 
 
+def retries_by_itself(call: Call) -> bool:
+    """Return whether the client is known to repeat its transaction requests, which rules out KafkaJS."""
+    return call.version > LAST_VERSION or call.session.is_librdkafka
+
+
 async def run_with_retries(call: Call, message: TransactionRequest, response: type[R]) -> R:
     """Like `run_service`, but repeat the request after a temporary error, unless it may be a delayed duplicate."""
     session, is_stale = call.session, False
     try:
-        if call.version > LAST_VERSION or session.is_librdkafka:
+        if retries_by_itself(call):
             return await run_service(call, message, response)
         return await _retry(call, message, response)
     except TransactionNotReady:

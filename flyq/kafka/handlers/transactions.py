@@ -12,7 +12,7 @@ from flyq.kafka.errors import Code
 from flyq.kafka.handlers.group_common import by_topic, group_id, optional_bytes
 from flyq.kafka.handlers.group_offsets import commit_results, named_offsets
 from flyq.kafka.handlers.transaction_common import may_use, transaction_code, transactional_id
-from flyq.kafka.handlers.transaction_retries import run_with_retries
+from flyq.kafka.handlers.transaction_retries import retries_by_itself, run_with_retries
 from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import transactions as t
@@ -147,14 +147,13 @@ async def commit_offsets(call: Call, request: t.TxnOffsetCommitRequest) -> t.Txn
 
 
 async def end_transaction(call: Call, request: t.EndTxnRequest) -> t.EndTxnResponse:
+    if retries_by_itself(call):
+        # T1: although its offsets have arrived, a retry of them may still be in flight, which an abort must fence.
+        call.peer.announced_index = None
     try:
         message = m.EndTransactionRequest(*_producer(request), request.committed, version_2=call.version >= 5)
         ended = await run_with_retries(call, message, m.TransactionResponse)
     except e.FlyqError as error:
-        if call.version >= 5 and request.committed and error.details.get("cause") in ("timeout", "recovery"):
-            # The broker aborted the transaction, but no other producer has taken over the transactional id. This
-            # producer is therefore not reported as fenced: it may still abort and continue.
-            return t.EndTxnResponse(0, Code.INVALID_TXN_STATE)
         return t.EndTxnResponse(0, transaction_code(call, error, knows_producer_fenced=call.version >= 2))
     return t.EndTxnResponse(0, 0, ended.producer_id, ended.producer_epoch)
 

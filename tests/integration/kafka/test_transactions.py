@@ -21,6 +21,7 @@ from flyq.kafka.codec import Message
 from flyq.kafka.tables import transaction_admin as a
 from flyq.kafka.tables import transactions as t
 from flyq.kafka.tables.group_offsets import TopicQuery
+from flyq.kafka.tables.groups import FindCoordinatorRequest
 from flyq.kafka.tables.handshake import ApiVersionsRequest
 from flyq.model.errors import OutcomeUnknown
 from flyq.model.feature_levels import HIGHEST_LEVEL
@@ -93,6 +94,51 @@ async def test_a_timeout_releases_readers_and_fails_the_commit(broker: Broker, m
         assert await client.read("read_committed", 2) == ([], confluent_kafka.OFFSET_INVALID)
     with pytest.raises(confluent_kafka.KafkaException, match="FENCED"):
         await client.end(True)
+
+
+@pytest.mark.slow
+async def test_a_kip_890_commit_after_the_timeout_is_fenced(
+    broker: Broker, raw: RawClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    producer = await init(raw)
+    await deliver(raw, producer, 0)
+    due, hours = TransactionTimeouts.due, itertools.count(3600, 3600)
+    monkeypatch.setattr(
+        TransactionTimeouts, "due", lambda self, image, now, ms: due(self, image, now + next(hours), ms)
+    )
+    assert await committed_values(broker.kafka_address, 2) == []
+    assert (await raw.call(t.EndTxnRequest("t", *producer, True), 5)).error_code == 90
+    aborted = await raw.call(t.EndTxnRequest("t", *producer, False), 5)
+    assert (aborted.error_code, aborted.producer_epoch) == (0, producer[1] + 1)
+
+
+@pytest.mark.slow
+async def test_a_transactional_id_that_is_too_long_fails_with_its_cause(broker: Broker, raw: RawClient) -> None:
+    name, cause = "x" * 1025, "must have 1 to 1024 bytes, not 1025"
+    found = await raw.call(FindCoordinatorRequest(key=name, key_type=1), 3)
+    assert found.error_code == 42 and cause in found.error_message
+    settings = {"bootstrap.servers": broker.kafka_address, "transactional.id": name, "log_level": 0}
+    with pytest.raises(confluent_kafka.KafkaException, match=cause):
+        await asyncio.to_thread(lambda: confluent_kafka.Producer(settings).init_transactions(TIMEOUT))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("software", "version"), [("librdkafka", 1), ("other", 2)])
+async def test_an_abandoned_retry_of_offsets_does_not_join_the_next_transaction(
+    broker: Broker, raw: RawClient, software: str, version: int
+) -> None:
+    await raw.call(ApiVersionsRequest(software, "1"))
+    producer = await init(raw)
+    topics = [t.TxnCommitTopic("t", [t.TxnCommitPartition(0, 14)])]
+    offsets = t.TxnOffsetCommitRequest("t", "g", *producer, topics=topics)
+    assert not (await raw.call(t.AddOffsetsToTxnRequest("t", *producer, "g"), version)).error_code
+    async with raw_client(broker.kafka_address) as first:
+        assert not (await first.call(offsets, version)).topics[0].partitions[0].error_code
+    async with raw_client(broker.kafka_address) as retry:
+        await retry.call(ApiVersionsRequest(software, "1"))
+        assert not (await raw.call(t.EndTxnRequest("t", *producer, False), version)).error_code
+        await add(raw, producer)
+        assert (await retry.call(offsets, version)).topics[0].partitions[0].error_code == 14
 
 
 @pytest.mark.slow

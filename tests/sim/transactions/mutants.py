@@ -72,7 +72,10 @@ MUTANTS = {
         [Edit(TransactionsDraft.decide, "self.index if stamps_offsets else", "")], ORIGINAL, trap="late_requests"
     ),
     "t1_aborts_ignore_announced_offsets": Mutant(
-        [Edit(transactions._end, "state.offsets_stamp >= operation.announced", "True")], ORIGINAL, trap="late_requests"
+        [Edit(transactions._end, "state.offsets_stamp >= operation.announced", "True")], ORIGINAL, trap="late_offsets"
+    ),
+    "t1_aborts_overlook_retried_offsets": Mutant(
+        [Edit(Service.handle, "if connection.retries", "if False")], ORIGINAL, trap="late_offsets"
     ),
     "t1_seen_is_taken_on_arrival": Mutant(
         [Edit(Service.handle, "request, connection.seen,", "request, self.node.image.index,")],

@@ -31,9 +31,13 @@ WAIT_SECONDS = 0.5
 
 
 class Connection:
-    """A client's connection to one broker process. `seen` is the Raft index of T1."""
+    """A client's connection to one broker process. `seen` is the Raft index of T1.
 
-    def __init__(self, node: TransactionNode) -> None:
+    `retries` says whether the client repeats a request that has timed out.
+    """
+
+    def __init__(self, node: TransactionNode, retries: bool = True) -> None:
+        self.retries = retries
         self.node, self.process_number, self.seen = node, node.process_number, node.image.index
         self.announced: int | None = None
 
@@ -134,7 +138,8 @@ class Service:
 
     def handle(self, connection: Connection, request: Any, attempt: Attempt | None) -> Process:
         """Return the response or the error. `attempt` is the one that an `end` request is meant for."""
-        response = yield from self._handle(request, connection.seen, attempt, connection.announced)
+        announced = None if connection.retries else connection.announced
+        response = yield from self._handle(request, connection.seen, attempt, announced)
         connection.seen = self.node.image.index
         if isinstance(response, FlyqError):
             connection.announced = None

@@ -42,6 +42,12 @@ def test_no_invariant_is_violated(protocol: str) -> None:
 
 
 @pytest.mark.slow
+def test_abandoned_offsets_commit_with_no_transaction() -> None:
+    runs = [run_seed(seed, protocol="original", trap="late_offsets") for seed in range(FIRST, FIRST + 4)]
+    assert any(world.counts["offsets abandoned"] for world in runs)
+
+
+@pytest.mark.slow
 def test_a_sole_replica_that_proves_corrupt_after_a_failed_flush_is_recovered() -> None:
     """Any change to the disk operations changes which seeds reach this, so search for one."""
     runs = (run_seed(seed, 600, compact=False, trap="failed_flush", backups=False) for seed in range(200))

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 TRAPS = (
     "late_requests",
+    "late_offsets",
     "late_report",
     "returning_leader",
     "absent_follower",
@@ -71,6 +72,11 @@ class TransactionTraps:
         """T1: from now on, many requests outlast their timeout and arrive in the next transaction."""
         workers = self._world.workers
         workers.lateness, workers.impatience, workers.aborts = 0.15, 0.6, 0.3
+
+    def late_offsets(self) -> None:
+        """T1: from now on, many transactions give up on their offsets, on connections that otherwise last."""
+        workers = self._world.workers
+        workers.late_offsets, workers.reconnection = 0.4, 0.02
 
     def late_report(self) -> None:
         """T4: an old report is repeated after the next decision, and the leader dies before it writes the marker."""

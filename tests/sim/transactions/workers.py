@@ -64,6 +64,7 @@ class Workers:
         self.repetition, self.reconnection = rng.choice((0, 0.05, 0.3)), rng.choice((0.02, 0.1, 0.5))
         self.aborts, self.impatience = rng.choice((0.05, 0.2, 0.5)), rng.choice((0, 0.2, 0.6))
         self.handovers, self.takeovers = rng.choice((0, 0.03, 0.1)), rng.choice((0, 0.03, 0.1))
+        self.late_offsets = 0.0
         self.current: list[Worker] = []
         self.started = 0
         self._delayed: dict[bytes, list[tuple[int, Result]]] = {}
@@ -121,6 +122,8 @@ class Worker:
         self.stopped, self.paused_until = False, 0.0
         self.attempt: Attempt | None = None
         workers.started += 1
+        self._retries = protocol != ORIGINAL or workers.started % 2 == 0
+        self._has_late_offsets = False
         self._member, self._member_epoch = b"member-%d" % workers.started, 0
         self._producer, self._started_at = (-1, -1), 0
         self._sequences: dict[PartitionId, int] = {}
@@ -153,7 +156,9 @@ class Worker:
             elif position is None:
                 position = yield from self._read_position(source)
             else:
-                end = position + self._rng.choice((0, 1, 1, 2, 3))
+                # The next transaction's own offsets would hide the late ones.
+                end = position if self._has_late_offsets else position + self._rng.choice((0, 1, 1, 2, 3))
+                self._has_late_offsets = False
                 attempt = self.attempt = self._world.attempts.begin(
                     source, position, end, self.name, self._producer, self._started_at
                 )
@@ -268,7 +273,24 @@ class Worker:
             self.name, *self._producer, source.group, [], self._member, self._member_epoch, None, version_2
         )
         request = Offsets(message, KafkaOffset(*source.partition, attempt.end))
+        if self._workers.late_offsets and self._workers.chance(self._workers.late_offsets):
+            return (yield from self._abandon_offsets(request))
         return (yield from self._call(request, role="group", impatient=True))
+
+    def _abandon_offsets(self, request: Offsets) -> Process:
+        """Give up on a delayed request. If the client retries, it is the retry of one whose response was lost."""
+
+        def send(connection: Connection) -> Result:
+            return self._exchange(connection, lambda service: service.handle(connection, request, None))
+
+        if self._retries:
+            yield send((yield from self._connect("group")))
+            del self._connections["group"]
+        connection = yield from self._connect("group")
+        del self._connections["group"]
+        self._workers.delay(self.name).waiter = lambda _: send(connection)
+        self._has_late_offsets = True
+        self._world.counts["offsets abandoned"] += 1
 
     def _end_request(self, attempt: Attempt, commit: bool, version_2: bool) -> messages.EndTransactionRequest:
         offsets = []
@@ -353,7 +375,7 @@ class Worker:
         while role not in self._connections:
             node: TransactionNode = self._rng.choice(self._world.all_nodes)
             if node.state == UP and node.paused_until <= self._world.now:
-                self._connections[role] = Connection(node)
+                self._connections[role] = Connection(node, self._retries)
             else:
                 yield BACKOFF_SECONDS
         return self._connections[role]
@@ -379,6 +401,8 @@ class Worker:
             self._world.counts["request repeated"] += 1
             if response is None:
                 del self._connections[role]
+            if impatient and not self._retries and not isinstance(response, TransactionNotReady):
+                return None  # like KafkaJS, whose refused offsets the broker repeats
             if impatient and self._workers.chance(self._workers.impatience):
                 return None
             yield BACKOFF_SECONDS
