@@ -27,6 +27,12 @@ _XERIAL_BLOCK = 32 * KIB
 _MAX_XERIAL_BLOCKS = MAX_DECOMPRESSED_BYTES // KIB
 _LENGTH = struct.Struct(">I")
 
+_LZ4_HEADER = b"\x04\x22\x4d\x18\x60\x40\x82"
+"""The magic number, independent blocks without checksums, a block size of 64 KiB, and the checksum of these."""
+_LZ4_BLOCK = 64 * KIB
+_LZ4_LENGTH = struct.Struct("<I")
+_LZ4_UNCOMPRESSED = 1 << 31
+
 
 def compress(number: int, body: Buffer, *, fast: bool = False) -> Buffer:
     """Compress in the form that all Kafka clients read: xerial snappy, and lz4 with independent blocks."""
@@ -39,6 +45,9 @@ def compress(number: int, body: Buffer, *, fast: bool = False) -> Buffer:
 
 def compress_stream(number: int, pieces: Iterable[Buffer], *, fast: bool = False) -> Iterator[Buffer]:
     """Like `compress`, but take the body in pieces and yield the output incrementally."""
+    if number == _LZ4:
+        yield from _lz4_frame(pieces)
+        return
     if number != _SNAPPY:
         yield from compression.compress_stream(number, pieces, fast=fast)
         return
@@ -46,6 +55,20 @@ def compress_stream(number: int, pieces: Iterable[Buffer], *, fast: bool = False
     for plain in compression.blocks(pieces, _XERIAL_BLOCK):
         block = load_codec(number).compress(plain)
         yield _LENGTH.pack(len(block)) + bytes(block)
+
+
+def _lz4_frame(pieces: Iterable[Buffer]) -> Iterator[Buffer]:
+    """cramjam's own frames always have block checksums, which Kafka never writes and kafka-go rejects."""
+    from cramjam import lz4
+
+    yield _LZ4_HEADER
+    for plain in compression.blocks(pieces, _LZ4_BLOCK):
+        block = bytes(lz4.compress_block(plain, store_size=False))
+        if len(block) < len(plain):
+            yield _LZ4_LENGTH.pack(len(block)) + block
+        else:
+            yield _LZ4_LENGTH.pack(len(plain) | _LZ4_UNCOMPRESSED) + plain
+    yield _LZ4_LENGTH.pack(0)
 
 
 def decompress(number: int, stored: Buffer, limit: int = MAX_DECOMPRESSED_BYTES) -> Buffer:

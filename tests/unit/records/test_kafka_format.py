@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from contextlib import suppress
 from itertools import accumulate, pairwise, product
+from random import Random
 
 import cramjam
 import pytest
@@ -203,3 +204,11 @@ def test_thinning_survives_timestamps_out_of_range(delta: int) -> None:
         thin = filtered(batch, [1])
         assert list(read_records(thin)) == [StoredRecord(1, 9 + delta, None, b"b")]
         assert parse_header(thin).max_timestamp == 9
+
+
+@pytest.mark.parametrize("body", [b"", b"a", b"ab" * 100_000, Random(0).randbytes(2**16) + bytes(2**16)], ids=len)
+def test_lz4_frames_have_the_flags_of_kafka(body: bytes) -> None:
+    frame = bytes(kafka_compression.compress(codec_number("lz4"), body))
+    assert frame[4:6] == b"\x60\x40"  # kafka-go rejects block checksums
+    assert bytes(cramjam.lz4.decompress(frame)) == body
+    assert len(frame) < 2**16 + 2_000
