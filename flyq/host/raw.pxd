@@ -107,7 +107,13 @@ cdef inline str text_at(Bytes data, i64 at, i64 size):
 
 
 cdef inline bint are_equal(Bytes first, i64 first_at, Bytes second, i64 second_at, i64 size) noexcept nogil:
-    return memcmp(first + first_at, second + second_at, size) == 0
+    first += first_at
+    second += second_at
+    if 8 <= size <= 16:  # two overlapping loads cost less than a call
+        return memcmp(first, second, 8) == 0 and memcmp(first + size - 8, second + size - 8, 8) == 0
+    if 4 <= size < 8:
+        return memcmp(first, second, 4) == 0 and memcmp(first + size - 4, second + size - 4, 4) == 0
+    return memcmp(first, second, size) == 0
 
 
 cdef inline bint is_utf8(Bytes data, i64 at, i64 size) noexcept nogil:
@@ -176,7 +182,9 @@ cdef inline void prefetch_word(Words words, i64 index) noexcept nogil:
 
 cdef inline void prefetch(Bytes data, i64 at, i64 size) noexcept nogil:
     cdef i64 line
-    for line in range(min((size >> 6) + 2, 8)):
+    PREFETCH(data + at)
+    PREFETCH(data + at + 64)
+    for line in range(2, min((size >> 6) + 2, 8)):
         PREFETCH(data + at + 64 * line)
 
 

@@ -84,7 +84,8 @@ def little_i64_at(data: Bytes, at: int) -> int:
 
 
 def bytes_at(data: Bytes, at: int, size: int) -> bytes:
-    return bytes(data[at : at + size])
+    piece = data[at : at + size]
+    return piece.tobytes() if type(piece) is memoryview else bytes(piece)  # the method is faster
 
 
 def text_at(data: Bytes, at: int, size: int) -> str:
@@ -97,6 +98,8 @@ def are_equal(first: Bytes, first_at: int, second: Bytes, second_at: int, size: 
 
 def is_utf8(data: Bytes, at: int, size: int) -> bool:
     end = at + size
+    if size <= _TEXT_PIECE and type(data) is memoryview and data[at:end].tobytes().isascii():
+        return True
     try:
         while end - at > _TEXT_PIECE:  # long text is not copied at once
             at += codecs.utf_8_decode(data[at : at + _TEXT_PIECE])[1]

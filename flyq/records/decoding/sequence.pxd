@@ -20,14 +20,15 @@ cdef class _Source:
 
 
 @cython.final
-@cython.no_gc_clear
+@cython.no_gc
 cdef class RecordSequence:
     cdef object _record_type, _topic, _partition, _timestamp
     cdef Walker _walker
     cdef HeaderDecoder _headers
     cdef list _sources
+    cdef _Source _last_source
     cdef dict _wide_timestamps
-    cdef i64 count, _max_records, _shared_magic, _shared_epoch
+    cdef i64 count, _last_source_row, _max_records, _shared_magic, _shared_epoch
     cdef readonly i64 size, next_offset
     cdef Flag _is_loaded
 

@@ -1,3 +1,4 @@
+# cython: boundscheck=False, wraparound=False
 """Validates consecutive batches, and builds each of their records only when it is requested."""
 
 from __future__ import annotations
@@ -139,6 +140,8 @@ class RecordSequence:
             source.view, source.data, source.end = view, walker.data, len(view)
             source.widest, source.epoch = walker.widest, batch.epoch
             self._sources.append(source)
+            self._last_source: _Source = source  # usually the only one, and faster to reach
+            self._last_source_row: raw.i64 = first
             self._shared_magic, self._shared_epoch = batch.magic if plain is None else 0, batch.epoch
         self._complete_rows(walker, batch, first, rows)
         self.count += rows
@@ -164,7 +167,7 @@ class RecordSequence:
         if not 0 <= row < self.count:
             raise IndexError("record index out of range")
         table: Walker = self._walker
-        source: _Source = self._sources[table.tags[row]]
+        source: _Source = self._last_source if row >= self._last_source_row else self._sources[table.tags[row]]
         data: raw.Bytes = source.data
         if raw.HAS_HINTS and row + _RECORDS_AHEAD < self.count:
             self._prefetch(table, data, row + _RECORDS_AHEAD)

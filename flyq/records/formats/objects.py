@@ -1,3 +1,4 @@
+# cython: boundscheck=False, wraparound=False
 """Turns the records of an uncompressed body into Python objects."""
 
 from __future__ import annotations
@@ -16,21 +17,28 @@ _MODIFIED = "the batch was modified after it was validated"
 
 
 class _Name:
-    """A header name, and the `size` bytes that encode a header up to its value."""
+    """A header's name, and what precedes the content of its value.
 
-    size: raw.i64
-    encoded: bytes
+    `encoded` has `size` bytes up to the value, and `head_size` with the length `value_size`.
+    """
+
     text: str
+    encoded: bytes
+    size: raw.i64
+    head_size: raw.i64
+    value_size: raw.i64
 
 
 class HeaderDecoder:
-    """Builds the headers of records, which usually have the same names in the same order. Threads may share it.
+    """Builds the headers of records, which usually have the same names in the same order, and often values of one size.
 
-    As in Kafka's Java client, invalid UTF-8 in a name is replaced with U+FFFD. Only Kafka's format can have any.
+    Threads may share it. As in Kafka's Java client, invalid UTF-8 in a name is replaced with U+FFFD.
+    Only Kafka's format can have any.
     """
 
     def __init__(self) -> None:
         self._names: list[Any] = [None] * 32  # for each format, the latest names of 16 positions
+        self._first_name: Any = None  # faster to reach than the list's item
         self._reader = Pair()
 
     def decode(self, data: raw.Bytes, at: raw.i64, end: raw.i64, count: raw.i64, widest: raw.i64) -> Any:
@@ -39,14 +47,20 @@ class HeaderDecoder:
         index: raw.u64 = 0
         while True:
             slot: raw.u64 = index & 15 | (16 if widest else 0)
-            name: _Name = self._names[slot]
-            if name is None or name.size > end - at or not raw.are_equal(name.encoded, 0, data, at, name.size):
-                name = self._names[slot] = _read_name(data, at, end, widest)
-            item: raw.i64 = self._reader.value_item(data, at + name.size, end, widest)
-            if item < 0:
-                raise CorruptBatch(_MODIFIED)
-            at = item >> 31
-            size: raw.i64 = (item & 0x7FFFFFFF) - 1
+            name: _Name = self._names[slot] if slot else self._first_name
+            size: raw.i64
+            if (
+                name is not None
+                and name.head_size + name.value_size < end - at
+                and raw.are_equal(name.encoded, 0, data, at, name.head_size)
+            ):
+                at, size = at + name.head_size, name.value_size
+            else:
+                name = self._name_at(data, at, end, widest, slot)
+                item: raw.i64 = self._reader.value_item(data, at + name.size, end, widest)
+                if item < 0:
+                    raise CorruptBatch(_MODIFIED)
+                at, size = item >> 31, (item & 0x7FFFFFFF) - 1
             header = name.text, None if size < 0 else raw.bytes_at(data, at, size)
             if raw.HAS_HINTS:
                 raw.untrack(header)
@@ -54,7 +68,7 @@ class HeaderDecoder:
                 headers.append(header)
             if count == 1:
                 break
-            at += max(size, 0)
+            at += size if size > 0 else 0
             index += 1
             count -= 1
         result = (header,) if headers is None else tuple(headers)
@@ -62,16 +76,20 @@ class HeaderDecoder:
             raw.untrack(result)
         return result
 
-
-def _read_name(data: raw.Bytes, at: raw.i64, end: raw.i64, widest: raw.i64) -> _Name:
-    pair: Pair = Pair()
-    if pair.read(data, at, end, widest) < 0:
-        raise CorruptBatch(_MODIFIED)
-    name: _Name = _Name.__new__(_Name)
-    name.size = pair.name + pair.name_size - at
-    name.encoded = raw.bytes_at(data, at, name.size)
-    name.text = raw.bytes_at(data, pair.name, pair.name_size).decode("utf-8", "replace")
-    return name
+    def _name_at(self, data: raw.Bytes, at: raw.i64, end: raw.i64, widest: raw.i64, slot: raw.u64) -> _Name:
+        name: _Name = self._names[slot]
+        if name is not None and name.size <= end - at and raw.are_equal(name.encoded, 0, data, at, name.size):
+            return name
+        pair: Pair = Pair()
+        if pair.read(data, at, end, widest) < 0:
+            raise CorruptBatch(_MODIFIED)
+        name = _Name.__new__(_Name)
+        name.text = raw.bytes_at(data, pair.name, pair.name_size).decode("utf-8", "replace")
+        name.encoded = raw.bytes_at(data, at, pair.value - at)
+        name.size, name.head_size, name.value_size = pair.name + pair.name_size - at, pair.value - at, pair.value_size
+        self._names[slot] = name
+        self._first_name = self._names[0]
+        return name
 
 
 def decode_body(body: Buffer, magic: raw.i64, count: raw.i64, last_offset_delta: raw.i64) -> Columns:

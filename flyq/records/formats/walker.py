@@ -101,6 +101,13 @@ class Pair:
         `widest` is that of the `Walker` that found the header.
         """
         item: raw.i64
+        if not widest and end - at > 50 and data[at] == 0x82:  # a name and a value below 24 bytes fit
+            size: raw.i64 = data[at + 1] ^ 0x60
+            value_size: raw.i64 = data[at + 2 + size] ^ 0x40 if size < 24 else 24
+            if value_size < 24:
+                self.name, self.name_size = at + 2, size
+                self.value, self.value_size = at + 3 + size, value_size
+                return at + 3 + size + value_size
         if widest:
             item = self.kafka_item(data, at, end, widest)
         elif at < end and data[at] == 0x82:  # an array of two items
@@ -428,16 +435,20 @@ class Walker:
     def _header_lists(self, at: raw.i64, count: raw.i64, row: raw.i64, step: raw.i64) -> raw.i64:
         _: raw.i64
         for _ in range(count):
-            item: raw.i64 = self.pair.cbor_item(self.data, at, self.end, _ARRAY)
-            if item < 0:
-                return self._fail(-item)
-            pairs: raw.i64 = (item & 0x7FFFFFFF) - 1 if item & 0x7FFFFFFF else 0
+            pairs: raw.i64 = self.data[at] ^ 0x80 if at < self.end else 24
+            if pairs < 24:
+                at += 1
+            else:
+                item: raw.i64 = self.pair.cbor_item(self.data, at, self.end, _ARRAY)
+                if item < 0:
+                    return self._fail(-item)
+                at, pairs = item >> 31, max((item & 0x7FFFFFFF) - 1, 0)
             if not self._is_located:
                 self.pairs += pairs
             if pairs > _MAX_HEADERS or self.pairs > _MAX_PAIRS:
                 return self._fail(_MANY_HEADERS)
-            self.headers[row], self.header_counts[row] = item >> 31, pairs
-            self.ends[row] = at = self._skip_pairs(item >> 31, self.end, pairs) if pairs else item >> 31
+            self.headers[row], self.header_counts[row] = at, pairs
+            self.ends[row] = at = self._skip_pairs(at, self.end, pairs)
             row += step
         return at
 

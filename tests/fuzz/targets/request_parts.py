@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import struct
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import astuple
@@ -17,7 +18,7 @@ from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceT
 from flyq.kafka.wire import Reader
 from flyq.model.errors import FlyqError, FrameTooLarge, MalformedFrame, UnsupportedVersion
 from flyq.protocol.frame import FRAME, FRAME_SIZE, Frame, crc32c, pack_frame
-from flyq.protocol.frame_parser import split_frames
+from flyq.protocol.frame_parser import parse_frame_header, split_frames
 from flyq.records.builder import encode_batch
 from tests.fuzz.target import Target, exact
 
@@ -54,6 +55,9 @@ def split_native(data: bytes, max_metadata: int = 2000, max_payload: int = 5000)
         is_refused = True
     found = [(astuple(frame.header), bytes(frame.metadata), bytes(frame.payload), frame.cost) for frame in frames]
     assert (found, is_refused) == _native_frames(data, max_metadata, max_payload)
+    with suppress(MalformedFrame, UnsupportedVersion, FrameTooLarge):
+        header = parse_frame_header(exact(data), max_metadata, max_payload)
+        assert not frames or header == frames[0].header
 
 
 def _split_kafka(data: bytes, limit: int = 5000) -> None:
