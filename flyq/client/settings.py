@@ -224,4 +224,4 @@ def id_bytes(name: str, value: str | bytes) -> bytes:
         return value.encode("utf-8", "surrogateescape")
     if not isinstance(value, bytes):
         raise UsageError(f"{name} must be str or bytes, not {value!r}")
-    return value
+    return bytes(value)

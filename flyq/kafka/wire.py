@@ -149,8 +149,8 @@ def pack_length(size: int, flexible: bool) -> bytes:
     return pack_varint(size + 1) if flexible else INT32.pack(size)
 
 
-def pack_string(text: str | None, flexible: bool) -> bytes:
+def pack_string(text: Any, flexible: bool) -> bytes:
     if text is None:
         return b"\0" if flexible else b"\xff\xff"
-    data = text.encode(errors="replace")
+    data: bytes = text.encode(errors="replace")
     return (pack_varint(len(data) + 1) if flexible else INT16.pack(len(data))) + data

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Sequence
 from itertools import repeat
 from typing import cast
@@ -80,7 +81,7 @@ def read_run(
     `data` holds whole batches with valid lengths. Raises `CorruptBatch` or `UnsupportedCodec` for the first batch only;
     a later invalid batch ends the result, so that the records before it are delivered.
     """
-    limit = settings.max_decompressed_bytes
+    limit = int(min(settings.max_decompressed_bytes, sys.maxsize))  # the setting may be infinite
     records = RecordSequence(ConsumerRecord, tp.topic, tp.partition)
     try:
         records.load(data, from_offset, max_records, limit, _inline_bytes(settings), settings.check_crcs)

@@ -58,7 +58,8 @@ class RecordSequence:
         next_offset: The offset after them.
     """
 
-    def __init__(self, record_type: Callable[..., Any], topic: str, partition: int) -> None:
+    def __init__(self, record_type: Callable[..., Any], topic: Any, partition: int) -> None:
+        """Compiled, a `topic: str` would refuse a subclass, such as a member of a `StrEnum`."""
         self._record_type, self._topic, self._partition = record_type, topic, partition
         self._walker, self._headers = Walker(), HeaderDecoder()
         self._sources: list[_Source] = []

@@ -112,8 +112,11 @@ class Pair:
             item = self.kafka_item(data, at, end, widest)
         elif at < end and data[at] == 0x82:  # an array of two items
             item = self.cbor_item(data, at + 1, end, 0x60)  # text
-        else:
-            return -_WRONG_TYPE
+        else:  # CBOR also allows longer forms of that head
+            item = self.cbor_item(data, at, end, 0x80)
+            if item < 0 or item & 0x7FFFFFFF != 3:
+                return -_WRONG_TYPE
+            item = self.cbor_item(data, item >> 31, end, 0x60)
         if item < 0:
             return item
         self.name, self.name_size = item >> 31, (item & 0x7FFFFFFF) - 1

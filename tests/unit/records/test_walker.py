@@ -138,3 +138,9 @@ def test_the_headers_of_a_batch_are_limited(magic: int) -> None:
         body = kafka_batch([StoredRecord(0, 0, None, None, headers)])[HEADER_SIZE:] * count
     with pytest.raises(CorruptBatch, match="too many headers"):
         Scan(body, magic, count, False)
+
+
+@pytest.mark.parametrize("head", ["82", "9802", "990002"])
+def test_the_head_of_a_header_need_not_have_its_shortest_form(head: str) -> None:
+    columns = decode_body(bytes.fromhex(f"85f6f68141788181{head}61614162f6"), MAGIC, 1, 0)
+    assert [list(map(tuple, headers)) for headers in columns.headers] == [[("a", b"b")]]
