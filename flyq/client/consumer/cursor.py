@@ -68,13 +68,17 @@ class Cursor:
         at: raw.i64 = self._at
         if at >= self._end or (self._member is not None and not self._is_assigned()):
             return None
+        # Build the record before counting it, or an interruption in between would skip it.
+        record = self._records[at] if self._sequence is None else self._sequence.record(at)
+        if self._at != at:  # a signal handler has taken it meanwhile
+            return self.take()
         # This needs no lock: either `stop` sees the increment, or this sees the flag.
         self._at = at + 1
         if self._is_stopped:
             self._stops.append(at)
             if self._stops[0] <= at:
                 return None
-        return self._records[at] if self._sequence is None else self._sequence.record(at)
+        return record
 
     def _is_assigned(self) -> raw.Flag:
         if self._is_stopped:

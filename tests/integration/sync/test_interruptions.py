@@ -46,9 +46,9 @@ class Point:
 
     def _on_event(self, frame, event, _):
         # No signal handler runs between a `return` or `yield` and its receiver. This test skips that moment only where
-        # it hands over a record: to the application, and from the pure Python cursor.
+        # it hands over a record: to the application, and from an interpreted cursor.
         is_handover = event == "return" and not in_package(frame.f_back)
-        is_in_cursor = event in ("call", "return") and frame.f_code.co_name == "_while_member"
+        is_in_cursor = event == "return" and frame.f_code.co_qualname in ("Cursor.take", "Cursor.__next__")
         only_checks_types = frame.f_globals["__name__"] == "flyq.client.arguments"
         only_examines_log_handlers = frame.f_code.co_name in ("_referents", "_is_of_client")
         if in_package(frame) and not (is_handover or is_in_cursor or only_checks_types or only_examines_log_handlers):

@@ -74,3 +74,17 @@ def test_stop_from_another_thread():
     end = cursor.stop()
     thread.join()
     assert seen == list(range(end))
+
+
+def test_a_record_that_a_signal_handler_takes_meanwhile_is_not_repeated():
+    found = []
+
+    class Interrupted(Member):
+        def mark_busy(self, since):
+            if not found:
+                found.append(None)
+                found[0] = next(cursor)
+
+    cursor = Cursor(RECORDS, 0, Interrupted(), Member.view, inf)
+    found += list(cursor)
+    assert found == RECORDS
