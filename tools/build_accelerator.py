@@ -117,8 +117,23 @@ def _translate(keys: dict[Path, str], cache: BuildCache) -> None:
 
     for source, key in keys.items():
         if not cache.restore(key, source.with_suffix(".c")):
+            text, declarations = source.read_bytes(), source.with_suffix(".pxd")
+            if declarations.exists():
+                source.write_text(with_no_gc(text.decode(), declarations.read_text("utf-8")), "utf-8")
             cythonize(str(source), language_level=3, quiet=True, compiler_directives=DIRECTIVES)
+            source.write_bytes(text)
             cache.store(key, source.with_suffix(".c"))
+
+
+def with_no_gc(source: str, declarations: str) -> str:
+    """Copy each `@cython.no_gc` from a `.pxd` file, where Cython ignores it. The line numbers stay the same."""
+    names = re.findall(r"@cython\.no_gc\n(?:@.*\n)*cdef class (\w+)", declarations)
+    for name in names:
+        source, count = re.subn(rf"\n\n\n(?=class {name}\b)", "\n@cython.no_gc\n@cython.cclass\n", source)
+        if count != 1:
+            raise ValueError(f"class {name} must follow two blank lines, which its decorators replace")
+    future = "from __future__ import annotations"
+    return source.replace(future, f"{future}; import cython", 1) if names else source
 
 
 def _compile_c(sources: list[Path], optimization: str) -> None:

@@ -2,7 +2,8 @@
 
 from cpython.buffer cimport PyBUF_READ
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_GET_SIZE
-from cpython.bytes cimport PyBytes_FromStringAndSize
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.contextvars cimport get_value
 from cpython.memoryview cimport PyMemoryView_FromMemory, PyMemoryView_GET_BUFFER
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF
@@ -250,3 +251,107 @@ cdef inline int extend(bytearray buffer, const char* data, i64 size) except -1:
 cdef inline i64 order(bytes first, bytes second) except? -1:
     cdef i64 difference = memcmp(<const char*>first, <const char*>second, min(len(first), len(second)))
     return difference if difference else len(first) - len(second)
+
+
+cdef extern from *:
+    """
+    #include <pthread.h>
+    #define AS_BYTEARRAY(buffer) ((PyByteArrayObject*)(buffer))
+    #define CAPACITY(b) (AS_BYTEARRAY(b)->ob_alloc - (AS_BYTEARRAY(b)->ob_start - AS_BYTEARRAY(b)->ob_bytes) - 1)
+    #define SET_SIZE(buffer, size) Py_SET_SIZE((PyVarObject*)(buffer), size)
+    #define CURRENT_CONTEXT() (PyThreadState_Get()->context)
+    #define REFERENT(reference) (((PyWeakReference*)(reference))->wr_object)
+    static int forks = -1;
+    static inline void count_fork(void) { forks++; }
+    static inline int fork_count(void) {
+        if (forks < 0 && pthread_atfork(NULL, NULL, count_fork) == 0) forks = 0;
+        return forks;
+    }
+    """
+    i64 CAPACITY(bytearray buffer)
+    void SET_SIZE(bytearray buffer, i64 size)
+    PyObject* CURRENT_CONTEXT()
+    PyObject* REFERENT(object reference)
+    int fork_count()
+    object PyWeakref_NewRef(object referent, PyObject* callback)
+    bint PyWeakref_CheckRef(object item)
+
+
+cdef inline bytearray reserved_buffer(i64 capacity):
+    cdef bytearray buffer = PyByteArray_FromStringAndSize(NULL, capacity)
+    if capacity:
+        SET_SIZE(buffer, 0)
+        PyByteArray_AS_STRING(buffer)[0] = 0
+    return buffer
+
+
+cdef inline char* _appended(bytearray buffer, i64 size) except NULL:
+    """Lengthen the buffer, and return the start of the new bytes. `PyByteArray_Resize` would free a large reserve."""
+    cdef i64 end = len(buffer) + size
+    if end <= CAPACITY(buffer):
+        SET_SIZE(buffer, end)
+        PyByteArray_AS_STRING(buffer)[end] = 0
+    else:
+        PyByteArray_Resize(buffer, end)
+    return PyByteArray_AS_STRING(buffer) + end - size
+
+
+cdef inline int append(bytearray buffer, bytes data) except -1:
+    cdef i64 size = len(data)
+    memcpy(_appended(buffer, size), <const char*>data, size)
+    return 0
+
+
+cdef inline int append_buffer(bytearray buffer, bytearray data) except -1:
+    cdef i64 size = len(data)
+    cdef char* target = _appended(buffer, size)
+    memcpy(target, PyByteArray_AS_STRING(data), size)
+    return 0
+
+
+cdef inline int append_number(bytearray buffer, i64 value, i64 size) except -1:
+    cdef char* target = _appended(buffer, size)
+    cdef i64 at
+    for at in range(size):
+        target[at] = <char>(value >> 8 * (size - 1 - at))
+    return 0
+
+
+cdef inline int append_little_i64(bytearray buffer, i64 value, i64 times) except -1:
+    cdef char* target = _appended(buffer, 8 * max(times, 0))
+    cdef char[8] encoded
+    cdef i64 at
+    for at in range(8):
+        encoded[at] = <char>(<u64>value >> 8 * at)
+    for at in range(times):
+        memcpy(target + 8 * at, encoded, 8)
+    return 0
+
+
+cdef inline char* _copy(char* target, bytes data) noexcept:
+    memcpy(target, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+    return target + PyBytes_GET_SIZE(data)
+
+
+cdef inline bytes concat(bytes first, bytes second, bytes third, bytes fourth):
+    cdef bytes result = PyBytes_FromStringAndSize(NULL, len(first) + len(second) + len(third) + len(fourth))
+    _copy(_copy(_copy(_copy(PyBytes_AS_STRING(result), first), second), third), fourth)
+    return result
+
+
+cdef inline object context_value(variable):
+    return get_value(variable)
+
+
+cdef inline object context_mark():
+    return None if CURRENT_CONTEXT() == NULL else PyWeakref_NewRef(<object>CURRENT_CONTEXT(), NULL)
+
+
+cdef inline bint is_marked_context(mark) noexcept:
+    return PyWeakref_CheckRef(mark) and REFERENT(mark) == CURRENT_CONTEXT()
+
+
+cdef inline i64 fork_mark() except -1:
+    if fork_count() < 0:
+        raise MemoryError
+    return fork_count()

@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import codecs
 import hashlib
+import os
 import struct
 import time
+from contextvars import ContextVar
+from functools import partial
 from typing import Any, TypeAlias
 
 from fastcrc.crc32 import iscsi
@@ -33,6 +36,7 @@ HAS_HINTS: bool = False
 _I16, _I32, _I64, _I32_LE, _I64_LE = (struct.Struct(code).unpack_from for code in (">h", ">i", ">q", "<i", "<q"))
 _TWO_WORDS = struct.Struct("<QQ").unpack
 _TEXT_PIECE = 65_536
+_time_ns = partial(time.time_ns)  # like the compiled clock, out of the reach of mocks
 
 
 def bytes_of(view: memoryview) -> Bytes:
@@ -173,7 +177,7 @@ def untrack(instance: object) -> None:
 
 
 def wall_ms() -> int:
-    return time.time_ns() // 1_000_000
+    return _time_ns() // 1_000_000
 
 
 def clock_seconds(clock: int) -> float:
@@ -201,3 +205,49 @@ def extend(buffer: bytearray, data: bytes | bytearray, size: int) -> None:
 def order(first: bytes, second: bytes) -> int:
     """Return a negative number if `first` sorts before `second`, 0 if they are equal, and else a positive number."""
     return -1 if first < second else first != second
+
+
+def reserved_buffer(capacity: int) -> bytearray:
+    """Return an empty buffer. Compiled, the `append` functions then fill `capacity` bytes without reallocating."""
+    return bytearray()
+
+
+def append(buffer: bytearray, data: bytes) -> None:
+    buffer += data
+
+
+def append_buffer(buffer: bytearray, data: bytearray) -> None:
+    buffer += data
+
+
+def append_number(buffer: bytearray, value: int, size: int) -> None:
+    """Append an unsigned number of `size` bytes, at most 7, in big-endian order."""
+    buffer += value.to_bytes(size)
+
+
+def append_little_i64(buffer: bytearray, value: int, times: int) -> None:
+    buffer += value.to_bytes(8, "little", signed=True) * times
+
+
+def concat(first: bytes, second: bytes, third: bytes, fourth: bytes) -> bytes:
+    return b"".join((first, second, third, fourth))
+
+
+def context_value(variable: ContextVar[Any]) -> Any:
+    """Return the value of a variable that has a default."""
+    return variable.get()
+
+
+def context_mark() -> object:
+    """Return a mark for `is_marked_context`. It does not keep the current `contextvars.Context` alive."""
+    return None
+
+
+def is_marked_context(mark: object) -> bool:
+    """Return whether the current context is known to be that of the mark. Interpreted, that is never known."""
+    return False
+
+
+def fork_mark() -> int:
+    """Return a number that differs in a child process, even if C code has forked it."""
+    return os.getpid()

@@ -20,8 +20,8 @@ from flyq.host.concurrency import threads
 from flyq.model.errors import ClientClosed
 from flyq.sync.boundary import Background, Call
 from flyq.sync.deadline import seconds_left
-from flyq.sync.delivery import Inbox
 from flyq.sync.flush_watch import FlushWatch
+from flyq.sync.inbox import Inbox
 
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, None]]

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from flyq.client.events import log
 from flyq.host.clock import SystemClock
-from flyq.sync.delivery import Inbox
+from flyq.sync.inbox import Inbox
 
 _clock = SystemClock()
 _WARNING_SECONDS = 5.0

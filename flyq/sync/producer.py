@@ -23,7 +23,8 @@ from flyq.model.errors import ClientClosed, ClientForked, DeliveryTimeout, Usage
 from flyq.records.message import HeadersLike, Message
 from flyq.records.type_variables import K, V
 from flyq.sync.connection import Connection
-from flyq.sync.delivery import Delivery, Inbox
+from flyq.sync.delivery import Delivery
+from flyq.sync.inbox import Inbox
 from flyq.sync.transaction import Transaction
 from flyq.sync.transactional import BlockingTransactionalWriter
 from flyq.sync.wrappers import same_doc
@@ -62,7 +63,7 @@ class Producer(Generic[K, V]):
         producer = weakref.proxy(self)
         self._tracing = SendTracing(client.settings.client_id, lambda: setattr(producer, "_fast_path", None))
         self._writer: BlockingWriter | None = None
-        # The inbox's compiled fast path, for records that need no transaction or span.
+        # The inbox's fast path, for records that need no transaction or span.
         self._fast_path: FastPath | None = None
         self._closed = False
         self._fences: dict[int, TimeoutFence] = {}

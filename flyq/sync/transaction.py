@@ -18,7 +18,7 @@ from flyq.host.concurrency import threads
 from flyq.model.errors import BufferFull, FlyqError, TransactionAborted
 from flyq.sync.connection import Connection
 from flyq.sync.deadline import Waiter, seconds_left
-from flyq.sync.delivery import Inbox
+from flyq.sync.inbox import Inbox
 from flyq.sync.wrappers import same_doc
 
 T = TypeVar("T")

@@ -13,7 +13,9 @@ from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, RecordSerializer
 from flyq.model.errors import ClientClosed
 from flyq.sync.connection import Connection
-from flyq.sync.delivery import Delivery, Inbox
+from flyq.sync.delivery import Delivery
+from flyq.sync.inbox import Inbox
+from flyq.sync.queued_record import queued_record
 from flyq.sync.transaction import SendGate, Transaction
 from flyq.sync.writer import BlockingWriter
 
@@ -71,6 +73,6 @@ class BlockingTransactionalWriter(BlockingWriter):
         """Buffer the record until the calling handler succeeds. Return None outside an exactly-once handler."""
         if (attempt := self._inner.attempt()) is None:
             return None
-        delivery = Delivery(self._inbox, 0, record[0], None, None, b"", None, 0)
-        delivery._inner = self._inner.buffer.add(attempt, record, self._serializer)
-        return delivery
+        buffered = queued_record((record[0], None, None, None, None, None), 0)
+        buffered.follow(self._inner.buffer.add(attempt, record, self._serializer))
+        return Delivery(self._inbox, buffered)

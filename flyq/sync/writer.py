@@ -12,23 +12,22 @@ from contextlib import suppress
 from typing import Any, TypeAlias
 
 from flyq.client.producer.batch import EMPTY_SIZE
-from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.final_flush import closing_producers
 from flyq.client.producer.origins import current_task
 from flyq.client.producer.results import SendResults
-from flyq.client.producer.timestamps import check_send_timestamp
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, as_sequence
 from flyq.host.clock import SystemClock
 from flyq.host.concurrency import threads
 from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
 from flyq.model.limits import MIB
-from flyq.records.builder import record_size
 from flyq.sync.boundary import Call
 from flyq.sync.connection import Connection
 from flyq.sync.deadline import seconds_left
-from flyq.sync.delivery import Delivery, Inbox
+from flyq.sync.delivery import Delivery
 from flyq.sync.exit_status import failing_exit_if_uncaught
+from flyq.sync.inbox import Inbox
+from flyq.sync.queued_record import queued_record
 
 _clock = SystemClock()
 _wall_ms = _clock.wall_ms
@@ -52,56 +51,40 @@ class BlockingWriter:
         self.background = inbox.background
         self._inner = inbox.writer
         self.final_flush = inbox.writer.final_flush
-        self.fast_path: FastPath | None = None if inbox.handoff is None else inbox.handoff.put
+        self.fast_path: FastPath = inbox.send
         # At least as many as the buffer holds records, so that the completion of one backlog refuses no send.
         self._max_callbacks = max(10_000, self._inner.settings.buffer_memory // EMPTY_SIZE)
 
     def send_nowait(self, record: Record) -> Delivery:
         if (waiting := len(self.background.callbacks.pending)) > self._max_callbacks:
             raise BufferFull(f"{waiting} delivery callbacks are waiting to run; use send() or room() to wait")
-        if (delivery := self._put_compiled(record)) is not None:
-            return delivery
-        delivery = self._delivery(record)
-        if not self._inbox.put(delivery):
+        inbox = self._inbox
+        inbox.now_ms = now_ms = _wall_ms()
+        if not inbox.put(queued := queued_record(record, now_ms)):
             raise BufferFull(
-                f"{self._inbox.buffered_bytes} of buffer_memory={self._inner.settings.buffer_memory} bytes are in use, "
-                f"with no room for {delivery._size} more; use send() or room() to wait, or increase buffer_memory"
+                f"{inbox.buffered_bytes} of buffer_memory={self._inner.settings.buffer_memory} bytes are in use, "
+                f"with no room for {queued.space} more; use send() or room() to wait, or increase buffer_memory"
             )
-        return delivery
+        return Delivery(inbox, queued)
 
     def send(self, record: Record) -> Delivery:
         callbacks, inbox = self.background.callbacks, self._inbox
         if len(callbacks.pending) > self._max_callbacks and not callbacks.wait(seconds_left()):
             raise TimeoutError("earlier delivery callbacks were still waiting to run; the record was not sent")
-        if (handoff := inbox.handoff) and _wall_ms() != handoff.now_ms and inbox.waiting_bytes > _INBOX_THROTTLE_BYTES:
+        if (now_ms := _wall_ms()) != inbox.now_ms and inbox.waiting_bytes > _INBOX_THROTTLE_BYTES:
             time.sleep(0 if threads.in_loop_thread() else _PAUSE_SECONDS)
-        if (delivery := self._put_compiled(record)) is not None:
-            return delivery
-        delivery = self._delivery(record)
-        # A finalizer in a loop thread cannot wait, and could not handle an error, so its record may exceed the limit.
-        if not inbox.put(delivery, if_fits=not threads.in_loop_thread()):
-            inbox.put_and_wait(delivery, for_result=False)
-        return delivery
-
-    def _put_compiled(self, record: Record) -> Delivery | None:
-        """Try the compiled fast path. It refuses all records once the clock has passed the millisecond `now_ms`."""
-        if (handoff := self._inbox.handoff) is None:
-            return None
-        handoff.now_ms = _wall_ms()
-        return handoff.put(*record)
+            now_ms = _wall_ms()
+        inbox.now_ms = now_ms
+        if not inbox.put(queued := queued_record(record, now_ms)):
+            if threads.in_loop_thread():  # a finalizer there cannot wait, and could not handle an error
+                inbox.put(queued, if_fits=False)
+            else:
+                inbox.put_and_wait(queued, for_result=False)
+        return Delivery(inbox, queued)
 
     def send_and_wait(self, record: Record) -> RecordMetadata:
-        delivery = self._delivery(record)
-        self._inbox.put_and_wait(delivery, for_result=True)
-        return delivery.result()
-
-    def _delivery(self, record: Record) -> Delivery:
-        topic, value, key, headers, partition, timestamp = record
-        # `EMPTY_SIZE` is the size of a batch without records: the record may need a batch of its own.
-        size = record_size(key, value, None) + EMPTY_SIZE
-        encoded, header_size = encode_headers(headers) if headers else (b"", 0)
-        stamp = _wall_ms() if timestamp is None else check_send_timestamp(timestamp)
-        return Delivery(self._inbox, size + header_size, topic, value, key, encoded, partition, stamp)
+        self._inbox.put_and_wait(queued := queued_record(record, _wall_ms()), for_result=True)
+        return Delivery(self._inbox, queued).result()
 
     def send_many(self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare) -> SendResults:
         async def send() -> SendResults:

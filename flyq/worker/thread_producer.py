@@ -24,8 +24,9 @@ from flyq.client.producer.writer import Writer
 from flyq.client.serialization import Record, RecordSerializer
 from flyq.model.errors import ClientForked, UsageError
 from flyq.sync.connection import Connection
-from flyq.sync.delivery import Delivery, DeliveryCallback, Inbox
+from flyq.sync.delivery import Delivery, DeliveryCallback
 from flyq.sync.hosted import HostedClient, hosting
+from flyq.sync.inbox import Inbox
 from flyq.sync.producer import Producer
 from flyq.sync.writer import BlockingWriter
 
@@ -38,7 +39,7 @@ class _CheckingWriter(BlockingWriter):
         assert isinstance(inbox.writer, Writer)
         self._plain = inbox.writer
         self._topics = inbox.writer.sender.topics.known
-        self.fast_path = None if inbox.handoff is None else self._put
+        self.fast_path = self._put
 
     def _is_doubtful(self, topic: Any, value: Any, partition: Any) -> bool:
         if type(topic) is not str or (queues := self._topics.get(topic)) is None:
@@ -48,10 +49,10 @@ class _CheckingWriter(BlockingWriter):
         return type(value) is bytes and 2 * len(value) > queues.record_limit
 
     def _put(self, topic: Any, value: Any, key: Any, headers: Any, partition: Any, timestamp: Any) -> Delivery | None:
-        handoff, call = self._inbox.handoff, current_call.get()
-        if handoff is None or (call is not None and call.is_abandoned) or self._is_doubtful(topic, value, partition):
+        call = current_call.get()
+        if (call is not None and call.is_abandoned) or self._is_doubtful(topic, value, partition):
             return None
-        return handoff.put(topic, value, key, headers, partition, timestamp)
+        return self._inbox.send(topic, value, key, headers, partition, timestamp)
 
     def _check(self, record: Record, *, may_refresh: bool) -> None:
         if self._is_doubtful(record[0], record[1], record[4]):

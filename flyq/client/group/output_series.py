@@ -8,9 +8,10 @@ from typing import Any, NamedTuple
 
 from flyq.client.group.outputs import Outputs, OutputTracker, RecordOutput
 from flyq.client.handler_batches import HandlerBatch
+from flyq.client.handlers.buffered_sends import BufferedSends
 from flyq.client.handlers.call import Call, Series
-from flyq.client.handlers.sends import BufferedSends
-from flyq.client.producer.attempt import SendBuffer, current_output
+from flyq.client.producer.attempt import current_output
+from flyq.client.producer.send_buffer import SendBuffer
 from flyq.host import raw
 from flyq.model.errors import FlyqError
 

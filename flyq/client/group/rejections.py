@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from math import inf
-from operator import itemgetter
+from operator import attrgetter
 
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.outputs import Output, RecordOutput
@@ -58,7 +58,7 @@ class Rejections:
     def committed(self, output: Output) -> None:
         if not output.records:
             return
-        self._written_topics.update(map(itemgetter(0), output.sends))
+        self._written_topics.update(map(attrgetter("topic"), output.sends))
         if self._streaks or output.rejected():
             self._streaks = self._count_streaks(output)[0]
         self._suspects = max(0, self._suspects - output.count)

@@ -1,4 +1,4 @@
-"""Finds out whether a task works for one other task alone. asyncio has no public way to ask."""
+"""Finds out who waits for a task, and whether anyone has taken its error. asyncio has no public way to ask."""
 
 from __future__ import annotations
 
@@ -8,6 +8,11 @@ from inspect import isfunction
 from typing import Any
 
 _MAX_DEPTH = 32
+
+
+def has_unretrieved_error(task: asyncio.Task[Any]) -> bool:
+    """Whether the task has ended, and may have an exception that nothing has retrieved. True if that is not known."""
+    return task.done() and not task.cancelled() and getattr(task, "_log_traceback", True)
 
 
 def is_awaited_only_by(task: asyncio.Task[Any], owner: asyncio.Task[Any]) -> bool:

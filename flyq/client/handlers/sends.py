@@ -1,70 +1,76 @@
-"""A handler's `producer` argument, which lets an attempt succeed only once its sends are stored."""
+"""Tracks a handler's sends, so that an attempt succeeds only once they are stored."""
 
 from __future__ import annotations
 
 import asyncio
-import threading
+from asyncio import _get_running_loop, current_task
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
-from datetime import timedelta
 from functools import partial
 from inspect import CORO_CLOSED, CORO_CREATED, CORO_RUNNING, CORO_SUSPENDED, getcoroutinestate
+from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
-from flyq.client.arguments import checked, to_ms
 from flyq.client.events import log
-from flyq.client.handlers.awaited_tasks import is_awaited_only_by
-from flyq.client.producer.attempt import AttemptOutput, Send
+from flyq.client.handlers.awaited_tasks import has_unretrieved_error, is_awaited_only_by
+from flyq.client.handlers.proxies import BlockingTrackedProducer, TrackedProducer, complete_send
+from flyq.client.producer.appender import Appender
 from flyq.client.producer.batch import Batch, Delivery, copy_without_traceback
 from flyq.client.producer.failures import failure_of
-from flyq.client.producer.misuse import NOT_AWAITED, misuse
-from flyq.client.producer.producer import Producer, marked_as_coroutine_function
+from flyq.client.producer.misuse import NOT_AWAITED
+from flyq.client.producer.producer import PLAIN_SEND
 from flyq.client.producer.results import SendResults, dismiss_parts
 from flyq.client.records import RecordMetadata
-from flyq.host import accelerator
 from flyq.model.errors import FlyqError, UsageError
 
-if TYPE_CHECKING or accelerator.ENABLED:
-    from flyq.client.producer import _records
-
-_Send = Callable[..., Coroutine[Any, Any, Any]]
+if TYPE_CHECKING:
+    from flyq.client.serialization import Record
 
 _LATE_SEND = "a handler's producer was used after the handler had returned, so its record does not wait for this send"
 
 
-class _SharedSend(msgspec.Struct):
+class _SharedSend:
     """The result of a send that may be the output of another record. Its failure stays unread, for the `OutputGate`."""
 
-    result: Any
+    __slots__ = ("result",)
+
+    def __init__(self, result: Any) -> None:
+        self.result = result
 
 
-class TrackedSends(msgspec.Struct, eq=False, weakref=True):
+class TrackedSends:
     """The sends of one attempt, through an asyncio or a blocking producer.
 
     An error that a method raises is the handler's to catch. Errors in deliveries and results fail the attempt. They
     count as read only if the handler itself has made the send, because other code may send for other records too.
+
+    Attributes:
+        task: The handler's task, until the handler returns.
+        thread: The same for the thread of a plain function.
     """
 
-    _target: Any
-    _is_blocking: bool
-    started: float = 0.0
-    _results: list[Any] = []
-    _calls: dict[object, Coroutine[Any, Any, Any]] = {}
-    """The coroutines of the sends that have not returned."""
-    _failed_tasks: tuple[asyncio.Task[Any] | None, ...] = ()
-    _is_closed: bool = False
-    _has_warned: bool = False
-    _is_dismissed: bool = False
-    task: asyncio.Task[Any] | None = None
-    """The handler's task, until the handler returns."""
-    thread: int | None = None
-    """The same for the thread of a plain function."""
+    __slots__ = (
+        "__weakref__", "_calls", "_failed_tasks", "_has_warned", "_is_blocking", "_is_closed", "_is_dismissed",
+        "_results", "_target", "started", "task", "thread",
+    )  # fmt: skip
 
-    @classmethod
-    def of(cls, attempt: Unconfirmed, started: float) -> TrackedSends:
-        return cls(None, False, started, [attempt]) if isinstance(attempt, Delivery) else attempt
+    def __init__(
+        self, target: Any, is_blocking: bool, started: float = 0.0, task: asyncio.Task[Any] | None = None
+    ) -> None:
+        self._target, self._is_blocking, self.started, self.task = target, is_blocking, started, task
+        self.thread: int | None = None
+        self._results: list[Any] = []
+        self._calls: dict[SendCall, Coroutine[Any, Any, Any]] = {}  # the sends that have not returned
+        self._failed_tasks: tuple[asyncio.Task[Any] | None, ...] = ()
+        self._is_closed = self._has_warned = self._is_dismissed = False
+
+    @staticmethod
+    def of(attempt: Unconfirmed, started: float) -> TrackedSends:
+        if isinstance(attempt, TrackedSends):
+            return attempt
+        sends: TrackedSends = TrackedSends(None, False, started)
+        sends._results.append(attempt)
+        return sends
 
     @property
     def producer(self) -> Any:
@@ -78,11 +84,11 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
 
     def is_called_by_handler(self) -> bool:
         """Whether the caller is the running handler, or a task for which only that handler waits."""
-        if self.thread is not None and self.thread == threading.get_ident():
+        if self.thread is not None and self.thread == get_ident():
             return True
-        if (owner := self.task) is None or asyncio._get_running_loop() is None:
+        if (owner := self.task) is None or (loop := _get_running_loop()) is None:
             return False
-        task = asyncio.current_task()
+        task = current_task(loop)
         return task is owner or (task is not None and is_awaited_only_by(task, owner))
 
     async def run_for_handler(self, work: Coroutine[Any, Any, Any]) -> Any:
@@ -119,26 +125,21 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
         if errors and self._target.settings.reports_failures:
             raise failure_of(len(errors), errors[0])
 
-    def expect(self, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Coroutine[Any, Any, Any]:
-        """Return a coroutine for the send, which the handler must await. Without `kwargs`, `args` is a `Record`."""
-        token = object()
-        coroutine = self._calls[token] = self._send(token, send, args, kwargs, self.is_called_by_handler())
-        return coroutine
+    def call(self, send: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Make a send that needs no `await`."""
+        return self.add(send(*args, **kwargs), self.is_called_by_handler())
 
-    async def _send(
-        self, token: object, send: _Send, args: tuple[Any, ...], kwargs: dict[str, Any] | None, is_own: bool = True
-    ) -> Any:
-        try:
-            if kwargs is not None:
-                return self.add(await send(*args, **kwargs), is_own)
-            topic, value, key, headers, partition, timestamp = args  # much faster than passing a dict
-            result = await send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
-            return self.add(result, is_own)
-        except Exception:
-            self.add_failed_task()
-            raise
-        finally:
-            self._calls.pop(token, None)
+    def expect_record(self, record: Record) -> Coroutine[Any, Any, Any]:
+        """Like `expect`, for the producer's `send`."""
+        return self.expect(self._target.send, record, None)
+
+    def expect(self, send: Any, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Coroutine[Any, Any, Any]:
+        """Return a coroutine for the send, which the handler must await. Without `kwargs`, `args` is a `Record`."""
+        call: SendCall = SendCall.__new__(SendCall)
+        call._fill(self, send, args, kwargs, self.is_called_by_handler())
+        coroutine = complete_send(call)
+        self._calls[call] = coroutine
+        return coroutine
 
     def add_failed_task(self) -> None:
         """Note that a send raises in the current task. The attempt fails if nothing retrieves the error."""
@@ -177,18 +178,61 @@ class TrackedSends(msgspec.Struct, eq=False, weakref=True):
         while self._calls and self._calls_in(CORO_RUNNING, CORO_SUSPENDED):  # noqa: ASYNC110
             await asyncio.sleep(0.005)
         for task in self._failed_tasks:
-            # asyncio's flag for an exception that was never retrieved
-            if task is not None and task.done() and getattr(task, "_log_traceback", False):
+            if task is not None and has_unretrieved_error(task):
                 task.result()
 
     def _calls_in(self, *states: str) -> list[Coroutine[Any, Any, Any]]:
         found = []
-        for token, coroutine in self._calls.copy().items():
+        for call, coroutine in self._calls.copy().items():
             if (state := getcoroutinestate(coroutine)) == CORO_CLOSED:
-                self._calls.pop(token, None)  # it was cancelled before it started, which the handler chose
+                self._calls.pop(call, None)  # it was cancelled before it started, which the handler chose
             elif state in states:
                 found.append(coroutine)
         return found
+
+
+class SendCall:
+    """A call of a send method, which `complete_send` carries out when it is awaited. See `TrackedSends.expect`."""
+
+    __slots__ = ("args", "is_own", "kwargs", "send", "sends")
+
+    def _fill(self, sends: TrackedSends, send: Any, args: tuple[Any, ...], kwargs: Any, is_own: bool) -> None:
+        self.sends, self.send, self.args, self.kwargs, self.is_own = sends, send, args, kwargs, is_own
+
+    def try_at_once(self) -> Delivery | None:
+        """Append the record without the coroutine of `Producer.send`, if that would do nothing else."""
+        if self.kwargs is not None or getattr(self.send, "__func__", None) is not PLAIN_SEND:
+            return None
+        producer = self.send.__self__
+        appender: Appender | None = producer._send_appender
+        if appender is None or producer._serializer is not None or not producer._owner.verified:
+            return None
+        topic, value, key, headers, partition, timestamp = self.args
+        try:
+            delivery = appender.send(topic, value, key, headers, partition, timestamp)
+        except Exception:
+            self.sends.add_failed_task()
+            raise
+        if delivery is not None:
+            self.sends.add(delivery, self.is_own)
+            self.sends._calls.pop(self, None)
+        return delivery
+
+    async def run(self) -> Any:
+        try:
+            if self.kwargs is not None:
+                result = await self.send(*self.args, **self.kwargs)
+            else:
+                topic, value, key, headers, partition, timestamp = self.args  # much faster than passing a dict
+                result = await self.send(
+                    topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
+                )
+            return self.sends.add(result, self.is_own)
+        except Exception:
+            self.sends.add_failed_task()
+            raise
+        finally:
+            self.sends._calls.pop(self, None)
 
 
 Unconfirmed = TrackedSends | Delivery
@@ -198,11 +242,12 @@ Unconfirmed = TrackedSends | Delivery
 def close_stored(attempts: list[Unconfirmed]) -> int:
     """Do as `confirm` for the leading attempts whose sends are known to be stored. Return their number."""
     stored: set[Batch] = set()
-    for count, sends in enumerate(attempts):
-        if isinstance(sends, Delivery):
-            if sends._batch in stored:
+    for count, attempt in enumerate(attempts):
+        if isinstance(attempt, Delivery):
+            if attempt._batch in stored:
                 continue
-            sends = TrackedSends.of(sends, 0.0)
+            attempt = TrackedSends.of(attempt, 0.0)
+        sends: TrackedSends = attempt
         if sends._calls or sends._failed_tasks:
             return count
         for result in sends._results:
@@ -284,89 +329,3 @@ async def _wait_until_done(delivery: Any) -> None:
 def _set_from_thread(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> None:
     with suppress(RuntimeError):  # the loop is closed
         loop.call_soon_threadsafe(event.set)
-
-
-class BufferedSends(AttemptOutput, kw_only=True):
-    """The sends of one attempt of an exactly-once run, which its producer buffers for a transaction."""
-
-    producer: Any
-    on_lost_output: Callable[[FlyqError], None]
-    records: list[Send] | None = None
-
-    def needs_confirmation(self) -> bool:
-        self.records, self.sends = self.sends, None
-        if self.error is not None:
-            raise self.error
-        if self.unstarted:
-            self.on_lost_output(misuse(NOT_AWAITED))
-        self.on_late_send = self.on_lost_output
-        return len(self.unchecked) > 0
-
-    async def confirm(self) -> None:
-        await self.buffer.check(self)
-
-
-class _Proxy(msgspec.Struct, eq=False, dict=True, weakref=True):
-    _producer: Any
-    _sends: TrackedSends
-
-    __repr__ = object.__repr__
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(object.__getattribute__(self, "_producer"), name)
-
-    def send_nowait(self, *args: Any, **kwargs: Any) -> Any:
-        return self._sends.add(self._producer.send_nowait(*args, **kwargs), self._sends.is_called_by_handler())
-
-
-class TrackedProducer(_Proxy):
-    """Stands for a `flyq.Producer`. Its methods are not `async def`, so that they notice a missing `await`."""
-
-    @marked_as_coroutine_function
-    def send(
-        self,
-        topic: str,
-        value: Any = None,
-        *,
-        key: Any = None,
-        headers: Any = None,
-        partition: Any = None,
-        timestamp: Any = None,
-    ) -> Coroutine[Any, Any, Any]:
-        sends = self._sends
-        return sends.expect(sends._target.send, (topic, value, key, headers, partition, timestamp), None)
-
-    @marked_as_coroutine_function
-    def send_and_wait(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        return self._sends.expect(self._producer.send_and_wait, args, kwargs)
-
-    @marked_as_coroutine_function
-    def send_many(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        return self._sends.expect(self._producer.send_many, args, kwargs)
-
-    @checked
-    async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
-        if not isinstance(self._producer, Producer):  # in a child process, the parent's proxy raises
-            await self._producer.flush(timeout_ms)
-            return
-        await self._producer._writer.flush(to_ms(timeout_ms))
-        self._sends.raise_failures()
-
-
-if accelerator.ENABLED:
-    TrackedProducer.send = _records.tracked_send(TrackedProducer, TrackedSends)  # type: ignore[method-assign]
-
-
-class BlockingTrackedProducer(_Proxy):
-    """Stands for a `flyq.sync.Producer`."""
-
-    def send(self, *args: Any, **kwargs: Any) -> Any:
-        return self._sends.add(self._producer.send(*args, **kwargs), self._sends.is_called_by_handler())
-
-    def send_many(self, *args: Any, **kwargs: Any) -> Any:
-        return self._sends.add(self._producer.send_many(*args, **kwargs), self._sends.is_called_by_handler())
-
-    @checked
-    def flush(self, timeout_ms: int | timedelta | None = None) -> None:
-        self._producer._wait_for_outcomes(timeout_ms)
-        self._sends.raise_failures()

@@ -12,12 +12,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from flyq.client.arguments import wrong_type
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.partitioner import Partitioner
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
-from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
-from flyq.client.producer.columns import decode_headers, encode_headers, size_of
+from flyq.client.producer.batch import Batch, Delivery
+from flyq.client.producer.buffer import Buffer
 from flyq.client.producer.linger import AdaptiveLinger
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.rebatching import rebatch, separate_refused
@@ -31,7 +30,6 @@ from flyq.client.producer.sequences import (
 from flyq.client.producer.timeout_fence import TimeoutFence, fenced_error
 from flyq.client.retry import Backoff
 from flyq.model.errors import (
-    BufferFull,
     ClientClosed,
     CorruptBatch,
     DeliveryTimeout,
@@ -50,13 +48,7 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_HEADER_PAIRS_PER_BATCH
 from flyq.model.refusals import is_content_refusal, refused_records
-from flyq.records.builder import RECORD_OVERHEAD, encode_batch, record_size
 from flyq.records.formats.compression import NONE
-from flyq.records.message import HeadersLike, copy_headers
-from flyq.records.scalars import plain_int
-
-PER_RECORD = RECORD_OVERHEAD + 8
-"""`record_size` of an empty record."""
 
 _NEVER = float("inf")
 _STALL_CHECKS_PER_TIMEOUT = 100
@@ -68,7 +60,7 @@ _SEQUENCE_ERRORS = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 """Errors meaning that the broker rejects this producer's sequence numbers. Nothing was written."""
 
 
-class Accumulator:
+class Accumulator(Buffer):
     """Buffers records in batches and tracks each batch until it completes.
 
     `wake_at` is when the `Sender`, which sends the batches, must next call `ready` and `expire`. The accumulator only
@@ -80,8 +72,8 @@ class Accumulator:
 
     __slots__ = (
         "_active", "_backoff", "_batch_size", "_delivery_timeout", "_expire_at", "_expires_on_stall", "_finished_bytes",
-        "_linger", "_loop", "_max_request", "adaptive", "appended", "buffer_memory", "buffered", "codec", "explain",
-        "fence", "progress_at", "queue_for_compression", "recreated", "sequencer", "wake_at",
+        "_linger", "_loop", "adaptive", "codec", "explain", "fence", "progress_at", "queue_for_compression",
+        "recreated", "sequencer", "wake_at",
     )  # fmt: skip
 
     def __init__(
@@ -97,17 +89,14 @@ class Accumulator:
         sequencer: Sequencer | None = None,
         expires_on_stall: bool = False,
     ) -> None:
-        self.buffered = 0
+        super().__init__(buffer_memory, max_request_bytes)
         self.sequencer = sequencer
         self.wake_at = _NEVER
-        self.buffer_memory = buffer_memory
         self._batch_size = min(batch_size, _MAX_BATCH_SIZE)
         self._linger = linger or 0.0
         self.adaptive = AdaptiveLinger(buffer_memory, delivery_timeout) if linger is None else None
-        self.appended = 0  # records appended since the last call of `observe_load`
         self._finished_bytes = 0
         self._expire_at = _NEVER  # when `expire` must next look at the batches
-        self._max_request = max_request_bytes
         self._delivery_timeout = delivery_timeout
         self._expires_on_stall = expires_on_stall
         self.progress_at = -_NEVER
@@ -125,91 +114,12 @@ class Accumulator:
     # -- appending ----------------------------------------------------------------------------------------
 
     def topic(self, view: TopicView, partitioner: Partitioner) -> TopicQueues:
-        return TopicQueues(view, partitioner, self._batch_size, self._max_batch_bytes)
+        return TopicQueues(view, partitioner, self._batch_size, self.max_batch_bytes)
 
     def update(self, topic: TopicQueues, view: TopicView) -> None:
-        topic.update(view, self._batch_size, self._max_batch_bytes)
+        topic.update(view, self._batch_size, self.max_batch_bytes)
         if topic.old_queues:
             self.recreated[topic] = None
-
-    @property
-    def _max_batch_bytes(self) -> int:
-        return min(self._max_request, self.buffer_memory)
-
-    def append(
-        self,
-        topic: TopicQueues,
-        key: bytes | None,
-        value: bytes | None,
-        headers: HeadersLike | None,
-        timestamp: int,
-        partition: int | None,
-        now: float,
-    ) -> Batch:
-        """Append a record, and return the batch in which it is now the last record.
-
-        Raises `InvalidRecord`, `RecordTooLarge`, `UsageError` (no such partition) or `BufferFull` without buffering it.
-        """
-        size = record_size(key, value, None)
-        encoded, header_size = encode_headers(headers) if headers else (b"", 0)
-        return self.append_encoded(topic, key, value, encoded, size + header_size, timestamp, partition, now)
-
-    def append_encoded(
-        self,
-        topic: TopicQueues,
-        key: bytes | None,
-        value: bytes | None,
-        headers: bytes,
-        size: int,
-        timestamp: int,
-        partition: int | None,
-        now: float,
-    ) -> Batch:
-        """Like `append`, for a valid record whose headers are already encoded. `size` is the record's `record_size`."""
-        room = self.buffer_memory - self.buffered
-        if size > room:
-            self.check(topic, key, value, decode_headers(headers))
-            raise BufferFull(self._buffer_full_message(size))
-        limit = topic.batch_limit - size
-        if partition is not None:
-            queue = self.queue(topic, partition)
-        elif key is not None:
-            queue = topic.queues[topic.partitioner.for_key(key, topic.count)]
-        else:
-            queue = topic.keyless_queue(limit)
-        batch = queue.open
-        if batch is None or batch.size > limit:
-            if size + EMPTY_SIZE > topic.record_limit:
-                self.check(topic, key, value, decode_headers(headers))
-            if size + EMPTY_SIZE > room:
-                raise BufferFull(self._buffer_full_message(size))
-            batch = self.open_batch(queue, now)
-        batch.add(key, value, headers, timestamp, partition is not None)
-        batch.size += size
-        self.buffered += size
-        self.appended += 1
-        return batch
-
-    def append_value(self, topic: TopicQueues, value: bytes | None, timestamp: int) -> Batch | None:
-        """Fast path of `append` for a record without key or headers that fits the sticky partition's open batch.
-
-        Returns None, with nothing changed, if the fast path does not apply.
-        """
-        # `topic.run` is the queue of the current sticky partition.
-        queue = topic.run
-        if queue is None or type(value) is not bytes or (batch := queue.open) is None or batch.headers:
-            return None
-        size = PER_RECORD + len(value)
-        filled, buffered = batch.size + size, self.buffered + size
-        if filled > topic.batch_limit or batch.size >= topic.run_end or buffered > self.buffer_memory:
-            return None
-        if timestamp != batch.timestamp:
-            batch.begin_run(timestamp)
-        batch.values.append(value)
-        batch.size = filled
-        self.buffered = buffered
-        self.appended += 1
-        return batch
 
     def open_batch(self, queue: PartitionQueue, now: float) -> Batch:
         """Close the queue's open batch, which is full, and start another."""
@@ -234,50 +144,6 @@ class Accumulator:
         if self.fence.fenced and self._is_fenced(queue):
             self.fence.enforce_soon()
         return batch
-
-    def check(self, topic: TopicQueues, key: bytes | None, value: bytes | None, headers: HeadersLike | None) -> int:
-        """Return the buffer space that the record needs, in bytes. Raises `InvalidRecord` or `RecordTooLarge`."""
-        return self.check_size(topic.name, topic.record_limit, key, value, headers)
-
-    def check_size(
-        self, topic: str, record_limit: int, key: bytes | None, value: bytes | None, headers: HeadersLike | None
-    ) -> int:
-        """Like `check`, for a topic that has no queues."""
-        size = size_of(key, value, headers)
-        if size + EMPTY_SIZE > self._max_batch_bytes:
-            setting = "buffer_memory" if self.buffer_memory < self._max_request else "max_request_bytes"
-            raise RecordTooLarge(
-                f"a record of {size} bytes exceeds the producer's {setting}={self._max_batch_bytes}",
-                {"size": size, "limit": self._max_batch_bytes - EMPTY_SIZE},
-            )
-        if size + EMPTY_SIZE > record_limit:  # `size` is an upper bound; the broker checks the encoded size
-            encoded = len(
-                encode_batch([0], [key], [value], [copy_headers(headers)] if headers else None, checksum=False)
-            )
-            if encoded > record_limit:
-                raise RecordTooLarge(
-                    f"a record of {encoded} bytes, including its batch header, exceeds "
-                    f"max.message.bytes={record_limit} of topic {topic}",
-                    {"size": encoded, "limit": record_limit},
-                )
-        return size + EMPTY_SIZE
-
-    def has_room(self, size: int) -> bool:
-        return self.buffered + size <= self.buffer_memory
-
-    def _buffer_full_message(self, size: int) -> str:
-        return (
-            f"the buffer is full: {self.buffered} of buffer_memory={self.buffer_memory} bytes are in use and {size} "
-            "more are needed; await room() or use send()"
-        )
-
-    def queue(self, topic: TopicQueues, partition: int) -> PartitionQueue:
-        """Return the queue of a partition. Raises `UsageError` if there is no such partition."""
-        if type(partition) is not int and type(partition := plain_int(partition)) is not int:
-            raise wrong_type("partition", "int | None", partition)
-        if not 0 <= partition < topic.count:
-            raise UsageError(f"topic {topic.name} has partitions 0 to {topic.count - 1}, not {partition!r}")
-        return topic.queues[partition]
 
     # -- sending ------------------------------------------------------------------------------------------
 

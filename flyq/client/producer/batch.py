@@ -16,7 +16,7 @@ from flyq.client.coroutines import start_returned
 from flyq.client.event_loop import check_loop
 from flyq.client.events import log
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
-from flyq.client.producer.columns import NULL, encode_columns
+from flyq.client.producer.columns import RecordColumns
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
 from flyq.records.builder import BODY_OVERHEAD, compress_batch, finish_batch
@@ -28,29 +28,22 @@ from flyq.records.reader import decode_columns
 EMPTY_SIZE = HEADER_SIZE + BODY_OVERHEAD
 
 
-class Batch:
+class Batch(RecordColumns):
     """Records for one partition that share one delivery result. They are stored as columns until `seal` encodes them.
 
-    `size` is an upper bound of the uncompressed size in bytes. `ready_at` (when the linger time ends) and `deadline`
-    (when the delivery times out) are in monotonic seconds. `sealed` is the encoded batch.
+    `ready_at` (when the linger time ends) and `deadline` (when the delivery times out) are in monotonic seconds.
+    `sealed` is the encoded batch.
     `unknown` counts the attempts with an unknown outcome, each of which may have written the batch (P5). With
     `send_alone`, the batch is sent without other batches of its partition, to find the batch that caused a rejection.
     `refusals` counts the earlier batches of these records that a broker refused because of some record's content.
     `identity` (producer ID and epoch) and `sequence` make retries idempotent (P1); `sequence` is -1 until assigned.
 
-    Only `values` has an entry for each record. `keys` ends with the last record that has a key. Timestamps are
-    run-length encoded; a *run* is a series of records with the same timestamp, and `timestamp` is that of the last run.
-
-    `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the index ranges of
-    the records whose partition the caller chose, as [start, stop, start, stop, ...]. If the batch was replaced by
-    other batches, `moved` has each record's new `Delivery`. The Cython module `_records.pyx` also writes the columns.
+    If the batch was replaced by other batches, `moved` has each record's new `Delivery`.
     After a failure, `unread` has a 1 for each record whose error the application has not read.
     """
 
     __slots__ = (
         "__weakref__",
-        "_run_starts",
-        "_run_timestamps",
         "attempts",
         "base_offset",
         "compressed",
@@ -59,10 +52,7 @@ class Batch:
         "deadline",
         "done",
         "error",
-        "explicit",
-        "headers",
         "identity",
-        "keys",
         "loop",
         "moved",
         "partition",
@@ -71,12 +61,9 @@ class Batch:
         "sealed",
         "send_alone",
         "sequence",
-        "size",
-        "timestamp",
         "topic",
         "unknown",
         "unread",
-        "values",
         "waiters",
     )  # fmt: skip
 
@@ -90,22 +77,15 @@ class Batch:
         deadline: float,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
+        RecordColumns.__init__(self, EMPTY_SIZE)
         self.loop: asyncio.AbstractEventLoop | None = loop or asyncio._get_running_loop()
         self.topic = topic
         self.partition = partition
         self.ready_at = ready_at
         self.deadline = deadline
-        self.size = EMPTY_SIZE
         self.count = 0
-        self.timestamp = -1
-        self._run_starts: list[int] = []
-        self._run_timestamps: list[int] = []
-        self.keys: list[bytes | None] = []
-        self.values: list[bytes | None] = []
-        self.headers = bytearray()
         self.compressing = self.compressed = False
         self.sealed: bytearray | None = None
-        self.explicit: list[int] = []
         self.moved: Sequence[Delivery] = ()
         self.attempts = 0
         self.unknown = self.refusals = 0
@@ -125,38 +105,6 @@ class Batch:
         batch.finish(-1, error)
         return batch
 
-    def add(self, key: bytes | None, value: bytes | None, headers: bytes, timestamp: int, explicit: bool) -> None:
-        """Add a valid record with its encoded headers. The caller updates `size`."""
-        index = len(self.values)
-        if self.headers:
-            self.headers += headers or NULL
-        elif headers:
-            self.headers += NULL * index + headers
-        if explicit:
-            if self.explicit and self.explicit[-1] == index:
-                self.explicit[-1] += 1
-            else:
-                self.explicit += (index, index + 1)
-        if timestamp != self.timestamp:
-            self.begin_run(timestamp)
-        if key is not None:
-            if len(self.keys) < index:
-                self.add_keys(())
-            self.keys.append(key)
-        self.values.append(value)
-
-    def begin_run(self, timestamp: int) -> None:
-        """Start a run of records with this timestamp. The caller must then add at least one value."""
-        self.timestamp = timestamp
-        self._run_starts.append(len(self.values))
-        self._run_timestamps.append(timestamp)
-
-    def add_keys(self, keys: Sequence[bytes | None]) -> None:
-        """Add the keys of the values that are added next, padding with None for earlier records without keys."""
-        if missing := len(self.values) - len(self.keys):
-            self.keys += [None] * missing
-        self.keys += keys
-
     def _runs(self, start: int, stop: int) -> tuple[list[int], list[int]]:
         """Return the timestamps and lengths of the runs that cover the records [start, stop)."""
         first, end = bisect_right(self._run_starts, start), bisect_left(self._run_starts, stop)
@@ -167,10 +115,6 @@ class Batch:
         """Return the timestamp of each record in [start, stop)."""
         return chain.from_iterable(map(repeat, *self._runs(start, stop)))
 
-    def replace_timestamps(self, append_time: int) -> None:
-        """Set every record's timestamp to the broker's append time."""
-        self._run_starts, self._run_timestamps = [0], [append_time]
-
     def seal(self, codec: int, *, checksum: bool = True) -> bytearray:
         """Encode the batch on the first call, free all columns except the timestamps, and return the encoded batch.
 
@@ -180,11 +124,8 @@ class Batch:
         if self.sealed is None:
             self.count = count = len(self.values)
             timestamps = self._run_timestamps
-            data, latest = encode_columns(self._run_starts, timestamps, self.keys, self.values, self.headers)
-            self.sealed = finish_batch(data, count, timestamps[0], latest, checksum)
-            self.keys.clear()
-            self.values.clear()
-            self.headers.clear()
+            self.sealed = finish_batch(self.encode(), count, timestamps[0], max(timestamps), checksum)
+            self.free_records()
         if codec != NONE and not self.compressed:
             self.set_compressed(compress_batch(self.sealed, codec))
         return self.sealed
@@ -227,7 +168,7 @@ class Batch:
         self.done = True  # set after the results, because `flyq.sync` reads it from other threads
         self.sealed = None
         if self.values:
-            self.keys, self.values, self.headers = [], [], bytearray()
+            self.free_records()
         self.explicit.clear()
         waiters, self.waiters = self.waiters, []
         for waiter in waiters:

@@ -11,10 +11,11 @@ from itertools import accumulate
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from flyq.client.producer.accumulator import PER_RECORD, Accumulator
+from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE
-from flyq.client.producer.columns import NULL
-from flyq.client.producer.queues import STICKY_BYTES, PartitionQueue, Span, TopicQueues
+from flyq.client.producer.checked_record import PER_RECORD
+from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
+from flyq.client.producer.routing import STICKY_BYTES
 from flyq.records.message import Message
 
 _BYTES_OR_NONE = {bytes, type(None)}
@@ -210,14 +211,7 @@ def _fill(
     room = limit - batch.size
     keys, values, size = cursor.take(room) if wanted is None else cursor.take_about(wanted, room)
     start, count = len(batch.values), len(values)
-    if timestamp != batch.timestamp:
-        batch.begin_run(timestamp)
-    if keys is not None:
-        batch.add_keys(keys)
-    if batch.headers:
-        batch.headers += NULL * count  # the batch has a headers column, so add a null entry for each new record
-    batch.values.extend(values)
-    batch.size += size
+    batch.extend(keys, values, timestamp, size)
     accumulator.buffered += size
     accumulator.appended += count
     return Span(batch, start, count)

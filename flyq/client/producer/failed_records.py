@@ -10,26 +10,18 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
-from typing import Protocol
 from weakref import WeakKeyDictionary, ref
 
 from flyq.client.events import log
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.failures import Failure, FailureLog, delivery_failed, raise_failures
 from flyq.client.producer.origins import Caller, Flusher, Task, current_flusher, note_flushed, sending_origin
+from flyq.client.producer.send_notes import SendNotes
 from flyq.client.producer.send_periods import Relation, SendPeriod, SendPeriods
 from flyq.host.clock import boot_time
 
 _UNKNOWN_AGE_SECONDS = 120.0
 """A flush for a request of unknown age gets the failures of this period."""
-
-
-class FastPath(Protocol):
-    """Compiled code that calls `note_send` only if a send comes from another context than the last one."""
-
-    note_send: Callable[[], object] | None
-
-    def forget_context(self) -> None: ...
 
 
 def _is_recent(failure: Failure) -> bool:
@@ -47,18 +39,12 @@ class FailedRecords:
         self._flushes_at_latest = 0
         """The number of flushes that began before the latest failure."""
         self._periods = SendPeriods()
-        self._fast_paths: list[FastPath] = []
+        self.notes = SendNotes(self.note_send if raise_errors else None)
         self._loops: set[ref[asyncio.AbstractEventLoop]] = set()
         self._has_new_sends = True
         self._started_after: WeakKeyDictionary[Caller, int] = WeakKeyDictionary()
         """For the threads and tasks that existed at a failure, the sequence of the last failure before their start."""
         self._raised_to: WeakKeyDictionary[Caller, int] = WeakKeyDictionary()
-
-    def watch(self, fast_path: FastPath) -> None:
-        """Have a compiled path report its sends."""
-        if self._raise_errors:
-            fast_path.note_send = self.note_send
-            self._fast_paths.append(fast_path)
 
     def note_send(self) -> SendPeriod | None:
         """Call this in the sender's thread or task, before its record can fail."""
@@ -84,16 +70,12 @@ class FailedRecords:
                 self._started_after.setdefault(task, max(old, default=0))
         self._loops.add(ref(loop, self._loops.discard))
 
-    def _forget_contexts(self) -> None:
-        for fast_path in self._fast_paths:
-            fast_path.forget_context()
-
     def add(self, batch: Batch) -> None:
         """Count the records of a failed batch."""
         failure = Failure(batch)
         if self._raise_errors and self._has_new_sends:
             self._has_new_sends = False
-            self._forget_contexts()
+            self.notes.forget_context()
             self._list_callers()
         self._flushes_at_latest = self._periods.flushes
         self._latest = failure.sequence
@@ -116,7 +98,7 @@ class FailedRecords:
     def begin_flush(self) -> int:
         """Return a number for `end_flush`."""
         self._periods.flushes = flush = self._periods.flushes + 1
-        self._forget_contexts()
+        self.notes.forget_context()
         return flush
 
     def end_flush(self, flush: int, task: Task | None) -> None:

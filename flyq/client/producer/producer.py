@@ -11,10 +11,11 @@ from contextvars import ContextVar
 from datetime import datetime, timedelta
 from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 from flyq.client.arguments import checked, to_ms
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.producer.appender import Appender
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.final_flush import closing_producers
 from flyq.client.producer.origins import current_task
@@ -27,15 +28,11 @@ from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import RecordSerializer, as_sequence
 from flyq.client.settings import ProducerSettings
-from flyq.host import accelerator
 from flyq.model.errors import (
     UsageError,
 )
 from flyq.records.message import HeadersLike, Message
 from flyq.records.type_variables import K, V
-
-if TYPE_CHECKING or accelerator.ENABLED:
-    from flyq.client.producer import _records
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
@@ -85,16 +82,14 @@ class Producer(Generic[K, V]):
         self._serializer = serializer if settings.transactional_id is None else None
         self._prepare = as_sequence if serializer is None else serializer.serialize_many
         self._tracing = SendTracing(cluster.settings.client_id, self._disable_fast_path)
-        # The writer's compiled fast paths, for records that need no transaction or span.
-        self._appender: _records.Appender | None = None
-        self._send_appender: _records.Appender | None = None
+        # The writer's fast paths, for records that need no transaction or span.
+        self._appender: Appender | None = None
+        self._send_appender: Appender | None = None
         self._timeout_fence = TimeoutFence()  # never goes up in a transaction, which a timeout aborts
         self._writer: Writer | TransactionalWriter
         if settings.transactional_id is not None:
             self._writer = TransactionalWriter(cluster, settings, serializer)
             self._report_calls_at_once()
-            if accelerator.ENABLED and serializer is None:
-                self.send = _records.BufferingSender(self._writer, self.send).send  # type: ignore[method-assign]
             return
         self._writer = writer = Writer(cluster, settings)
         writer.sender.use_fence(self._timeout_fence)

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from flyq.client.producer.batch import Batch, Delivery
-from flyq.client.producer.columns import encode_headers
+from flyq.client.producer.checked_record import check_record
 from flyq.client.producer.queues import TopicQueues
 from flyq.model.errors import FlyqError
 from flyq.model.refusals import parts_to_resend
-from flyq.records.builder import record_size
 from flyq.records.formats.compression import NONE
 
 _ChooseBatch = Callable[[int, bytes | None, int, bool], Batch]
@@ -81,10 +80,9 @@ def _move_records(batch: Batch, choose: _ChooseBatch) -> list[Delivery]:
     explicit = {index for run in map(range, batch.explicit[::2], batch.explicit[1::2]) for index in run}
     deliveries: list[Delivery] = []
     for index, (key, value, headers, timestamp) in enumerate(batch.records()):
-        size = record_size(key, value, headers)
-        part = choose(index, key, size, index in explicit)
-        position = len(part.values)
-        part.add(key, value, encode_headers(headers)[0] if headers else b"", timestamp, index in explicit)
-        part.size += size
+        record = check_record((batch.topic, value, key, headers, None, None), timestamp)
+        part = choose(index, key, record.size, index in explicit)
+        position = part.add(key, value, record.headers, timestamp, index in explicit)
+        part.size += record.size
         deliveries.append(Delivery(part, position))
     return deliveries

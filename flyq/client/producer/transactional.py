@@ -9,31 +9,35 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from flyq.client.closing import Run, start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.producer import transaction_sends
+from flyq.client.producer.appender import Appender
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
-from flyq.client.producer.attempt import AttemptOutput, Send, SendBuffer, current_output
+from flyq.client.producer.attempt import AttemptOutput, Send, current_output
 from flyq.client.producer.batch import Delivery
+from flyq.client.producer.checked_record import CheckedRecord, fields_of
 from flyq.client.producer.failed_records import FailedRecords
 from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.producer.misuse import ALREADY_OPEN, NO_TRANSACTION, misuse, stop_current_run
 from flyq.client.producer.queues import Span
 from flyq.client.producer.results import Part, SendResults
+from flyq.client.producer.send_buffer import SendBuffer
 from flyq.client.producer.sequences import Identity, TransactionSequencer
 from flyq.client.producer.transaction import OffsetSource, Transaction, enclosing_transactions
 from flyq.client.producer.transaction_driver import TransactionDriver
+from flyq.client.producer.transaction_sends import append_at_once
 from flyq.client.producer.unrouted import Unrouted
-from flyq.client.producer.writer import Writer, as_message
+from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, RecordSerializer
 from flyq.client.settings import ProducerSettings
+from flyq.host.clock import SystemClock
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, TransactionAborted, UsageError
 
-if TYPE_CHECKING:
-    from flyq.client.producer import _records
-
+_wall_ms = SystemClock().wall_ms
 _RECORDS_PER_STEP = 5_000
 """How many records of an exactly-once run are passed to the writer before yielding to the event loop."""
 
@@ -63,7 +67,7 @@ class TransactionalWriter:
         self.failures = FailedRecords(False, cluster.producers.add_failure)  # a transaction raises its own failures
         self._new_writer()
         self.final_flush = FinalFlush(cluster, settings, self.failures, self.accumulator)
-        self.buffer = SendBuffer(cluster, settings, self.accumulator.check_size)
+        self.buffer = SendBuffer(cluster, settings, self.accumulator.check)
 
     def _new_writer(self) -> None:
         self._sequencer = TransactionSequencer()
@@ -153,7 +157,7 @@ class TransactionalWriter:
                 source.rewind()
 
     @property
-    def appender(self) -> _records.Appender | None:
+    def appender(self) -> Appender | None:
         """The current writer's fast path. It may be used only while `accepts_sends`, and an abort replaces it."""
         return self._writer.appender
 
@@ -161,15 +165,7 @@ class TransactionalWriter:
     def unrouted(self) -> Unrouted:
         return self._writer.unrouted
 
-    def accepts_sends(self) -> bool:
-        """True only if `_open_transaction` would raise nothing, so that a fast path may skip it."""
-        transaction = self.latest_transaction
-        if transaction is None or transaction._phase != "open" or transaction._error is not None:
-            return False
-        for enclosing in enclosing_transactions.get():
-            if enclosing is not transaction and enclosing._owner is self:
-                return False
-        return not self._closing and self.run is None
+    accepts_sends = transaction_sends.accepts_sends
 
     def _open_transaction(self) -> Transaction:
         """Return the transaction that a send joins."""
@@ -219,16 +215,11 @@ class TransactionalWriter:
 
     # These three are not `async def`, so that they can notice a call whose coroutine is never awaited.
 
-    def send(self, record: Record) -> Coroutine[Any, Any, Delivery]:
-        attempt = current_output.get()
-        if attempt is None or attempt.buffer is not self.buffer:
-            return self._send_one(self._expect(), False, record)
-        attempt.unstarted.append(None)
-        return self._buffer_one(attempt, record)
+    send = transaction_sends.start_send
 
     def send_and_wait(self, record: Record) -> Coroutine[Any, Any, RecordMetadata]:
         if (attempt := self.attempt()) is None:
-            return self._send_one(self._expect(), True, record)
+            return self._send_one(transaction_sends.expect_send(self), True, record)
 
         async def add() -> RecordMetadata:
             return (await self._buffer_one(attempt, record)).result()
@@ -240,7 +231,7 @@ class TransactionalWriter:
         self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
     ) -> Coroutine[Any, Any, SendResults]:
         if (attempt := self.attempt()) is None:
-            return self._send_all_records(self._expect(), topic, records, partition, prepare)
+            return self._send_all_records(transaction_sends.expect_send(self), topic, records, partition, prepare)
 
         async def add() -> SendResults:
             attempt.unstarted.pop()
@@ -251,15 +242,10 @@ class TransactionalWriter:
         attempt.unstarted.append(None)
         return add()
 
-    def _expect(self) -> list[None]:
-        """Add a send to those that the caller's block must await. Return the list from which to remove it then."""
-        transaction = self.latest_transaction
-        unstarted = transaction._unstarted if transaction and transaction in enclosing_transactions.get() else []
-        unstarted.append(None)
-        return unstarted
-
     async def _send_one(self, unstarted: list[None], wait: bool, record: Record) -> Any:
         unstarted.pop()
+        if not wait and self._serializer is None and (delivery := append_at_once(self, record)) is not None:
+            return delivery
         writer = self._writer
         transaction = self._open_transaction()
         transaction._calls += 1
@@ -268,8 +254,7 @@ class TransactionalWriter:
                 record = self._serializer.serialize(record)
             if wait:
                 return await writer.send_and_wait(record)
-            appender = writer.send_appender
-            if appender is not None and writer.owner.verified and (delivery := appender.send(*record)) is not None:
+            if self._serializer is not None and (delivery := append_at_once(self, record)) is not None:
                 return delivery
             return await writer.send(record)
         except BaseException as error:
@@ -295,21 +280,12 @@ class TransactionalWriter:
             transaction._call_ended()
         return results
 
-    def send_or_defer(
-        self,
-        topic: str,
-        value: Any,
-        key: Any,
-        encoded: bytes,
-        size: int,
-        partition: int | None,
-        timestamp: int,
-    ) -> Delivery:
+    def send_or_defer(self, record: CheckedRecord) -> Delivery:
         if self.latest_transaction is not None and self.latest_transaction._error is not None:
             raise self.latest_transaction._abort_error()  # `flyq.sync` queued the record before the transaction failed
         transaction = self._open_transaction()
         try:
-            return self._writer.send_or_defer(topic, value, key, encoded, size, partition, timestamp)
+            return self._writer.send_or_defer(record)
         except BufferFull:
             raise
         except APPLICATION_ERRORS as error:
@@ -318,10 +294,7 @@ class TransactionalWriter:
 
     # -- exactly-once runs --------------------------------------------------------------------------------
 
-    def attempt(self) -> AttemptOutput | None:
-        """Return the caller's handler attempt, if it belongs to a run with this producer."""
-        attempt = current_output.get()
-        return attempt if attempt is not None and attempt.buffer is self.buffer else None
+    attempt = transaction_sends.current_attempt
 
     async def _buffer_one(self, attempt: AttemptOutput, record: Record) -> Delivery:
         attempt.unstarted.pop()
@@ -334,10 +307,7 @@ class TransactionalWriter:
         self, attempt: AttemptOutput, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
     ) -> SendResults:
         try:
-            deliveries = [
-                self.buffer.add(attempt, (topic, m.value, m.key, m.headers, partition, m.timestamp))
-                for m in map(as_message, prepare(records))
-            ]
+            deliveries = [self.buffer.add(attempt, fields_of(topic, item, partition)) for item in prepare(records)]
         except FlyqError as error:
             attempt.error = attempt.error or error
             raise
@@ -357,12 +327,15 @@ class TransactionalWriter:
         writer = self._writer
         for start in range(0, len(sends), _RECORDS_PER_STEP):
             at, stop = start, min(start + _RECORDS_PER_STEP, len(sends))
-            # The appender is read each time, because a failure may have closed the writer.
-            while (at := at if writer.appender is None else writer.appender.send_each(sends, at, stop)) < stop:
+            while True:
+                if writer.appender is not None:  # read each time, because a failure may have closed the writer
+                    at = writer.appender.append_checked(sends, at, stop, _wall_ms())
+                if at == stop:
+                    break
                 try:
                     await writer.send_buffered(sends[at])
                 except Exception as error:
-                    self._on_send_failure(error, sends[at][0])
+                    self._on_send_failure(error, sends[at].topic)
                     raise
                 at += 1
             if stop < len(sends):

@@ -7,20 +7,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import TypeAlias
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
-from flyq.client.producer.columns import size_of
+from flyq.client.producer.checked_record import CheckedRecord
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
 from flyq.client.producer.timeout_fence import WHOLE_TOPIC, fenced_error
 from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
-from flyq.records.builder import check_timestamp
-from flyq.records.message import Message, copy_headers
 
 _MANY_RECORDS = 128
 _PAUSE_SECONDS, _PAUSE_PERIOD_SECONDS = 0.25, 5.0
@@ -35,8 +34,7 @@ class _Records:
 
     def __init__(self, topic: str) -> None:
         self.placeholder = Batch(topic, -1, 0.0, 0.0)
-        # With the partition and the reserved bytes.
-        self.records: list[tuple[Delivery, Message, int | None, int]] = []
+        self.records: list[tuple[Delivery, CheckedRecord, int]] = []  # with the reserved bytes
 
 
 _Entry: TypeAlias = "_Records | asyncio.Future[TopicQueues | FlyqError]"
@@ -68,10 +66,10 @@ class Unrouted:
         self._count = 0  # of the waiting records
         self._period_began_at = float("-inf")
 
-    def add(self, topic: str, message: Message, partition: int | None) -> Delivery:
-        """Buffer a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull` or `ClientClosed`."""
+    def add(self, record: CheckedRecord) -> Delivery:
+        """Buffer a record. Raises `RecordTooLarge`, `BufferFull` or `ClientClosed`."""
         self._cluster.check_open()
-        size = size_of(message.key, message.value, message.headers) + EMPTY_SIZE
+        topic, size = record.topic, record.size + EMPTY_SIZE
         if size > self._accumulator.buffer_memory:
             raise RecordTooLarge(f"a record of {size} bytes is larger than buffer_memory")
         if not self._accumulator.has_room(size):
@@ -81,8 +79,6 @@ class Unrouted:
         if not isinstance(last, _Records):
             last = _Records(topic)
             entries.append(last)
-        if message.headers:
-            message = Message(message.value, message.key, copy_headers(message.headers), message.timestamp)
         queues = self._sender.topics.cached(topic)
         if queues is not None and len(last.records) >= queues.count:
             # `size` includes the overhead of a whole batch (`EMPTY_SIZE`), but the earlier records have already
@@ -90,7 +86,7 @@ class Unrouted:
             # average, so reserve only this record's share of the overhead of a half-full batch.
             size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
         delivery = Delivery(last.placeholder, len(last.records))
-        last.records.append((delivery, message, partition, size))
+        last.records.append((delivery, record, size))
         self._accumulator.buffered += size
         self._count += 1
         return delivery
@@ -198,13 +194,11 @@ class Unrouted:
         # These records were already accepted, so they must not fail with `BufferFull` if they need more batch headers
         # than were reserved. Raise the limit meanwhile. The byte count must stay accurate: sending threads read it.
         credit = self._accumulator.buffered + EMPTY_SIZE * len(entry.records)
-        for delivery, message, partition, reserved in entry.records:
-            timestamp = check_timestamp(message.timestamp or 0)
+        open_batch = partial(self._accumulator.open_batch, now=now)
+        for delivery, record, reserved in entry.records:
             self._accumulator.buffer_memory += credit
             try:
-                batch = self._accumulator.append(
-                    queues, message.key, message.value, message.headers, timestamp, partition, now
-                )
+                batch = self._accumulator.append(queues, record, open_batch)
                 delivery._index = len(batch.values) - 1
             except APPLICATION_ERRORS as error:  # a custom partitioner may raise anything
                 reason = error if isinstance(error, FlyqError) else UsageError(f"the record cannot be sent: {error!r}")

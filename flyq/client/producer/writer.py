@@ -8,50 +8,43 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from flyq.client.arguments import check_destination, wrong_type
 from flyq.client.closing import start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.event_loop import CooperativeYield, LoopOwner, caller_yields_soon, check_loop
-from flyq.client.events import log
 from flyq.client.partitioner import KeyHash, StickyKeyHash
 from flyq.client.producer import bulk
 from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.appender import Appender
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, wait_for
-from flyq.client.producer.columns import decode_headers, size_of
+from flyq.client.producer.checked_record import NO_TIMESTAMP, CheckedRecord, check_record, fields_of
 from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
 from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of, dismiss_parts
 from flyq.client.producer.sender import Sender
 from flyq.client.producer.sequences import Sequencer
-from flyq.client.producer.timestamps import check_send_timestamp
 from flyq.client.producer.unrouted import Unrouted
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record
 from flyq.client.settings import ProducerSettings
-from flyq.host import accelerator
 from flyq.host.clock import SystemClock
 from flyq.model.errors import (
     BufferFull,
     ClientClosed,
     DeliveryTimeout,
     FlyqError,
-    InvalidRecord,
     RecordTooLarge,
     UsageError,
 )
 from flyq.records.formats.compression import codec_number
-from flyq.records.message import Message
-
-if TYPE_CHECKING or accelerator.ENABLED:
-    from flyq.client.producer import _records
 
 _BULK_CHUNK = 10_000
 """The number of records that `send_many` appends between checks for buffer space."""
 
 _YIELD_INTERVAL = 0.0005
-"""Seconds after which `send` yields to the event loop. The compiled fast path checks this only once a millisecond."""
+"""Seconds after which `send` yields to the event loop. The `Appender` lets it check this only once a millisecond."""
 
 _MAX_EXPEDITED_BATCHES = 32
 """With adaptive batching, `send_many` skips the linger time if its records are in at most this many batches.
@@ -103,59 +96,36 @@ class Writer:
         self._close_task: asyncio.Task[None] | None = None
         self._yield = CooperativeYield()
         self._yield_at = 0.0
-        self.appender: _records.Appender | None = None
-        # An `Appender` is the compiled fast path. It accepts records only while the wall clock equals its `now_ms`,
-        # so the Python path must renew `now_ms` every millisecond, and None disables the appender.
-        # `send` has its own appender, which is also disabled while other callers wait for buffer space.
-        self.send_appender: _records.Appender | None = None
-        if accelerator.ENABLED and not hasattr(_records, "NOTES_SENDS"):  # an editable install with newer source
-            log.warning("the producer runs without the accelerator, which was built from older source; reinstall FlyQ")
-        elif accelerator.ENABLED:
-            self.appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
-            self.send_appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
-            self.failures.watch(self.appender)
-            self.failures.watch(self.send_appender)
+        # Both are None once the writer is closing. That of `send` is also disabled while callers wait for space.
+        self.appender: Appender | None = self._new_appender()
+        self.send_appender: Appender | None = self._new_appender()
         if settings.reports_failures:
             cluster.producers.flushes[self] = self.flush
+
+    def _new_appender(self) -> Appender:
+        return Appender(self.accumulator, self._topics, self._open_batch, self.failures.notes)
 
     # -- one record ---------------------------------------------------------------------------------------
 
     def send_nowait(self, record: Record) -> Delivery:
-        topic, value, key, headers, partition, timestamp = record
         # Check that the caller is in the producer's event loop, unless that was checked in this loop iteration.
         if not self.owner.verified and not self._closing:
             self.owner.check()
-        if timestamp is not None and type(timestamp) is not int:
-            timestamp = check_send_timestamp(timestamp)
-        appender = self.appender
-        if appender is not None:
-            delivery = appender.send(topic, value, key, headers, partition, timestamp)
-            if delivery is None:
-                appender.now_ms = self._wall_ms()
-                delivery = appender.send(topic, value, key, headers, partition, timestamp)
-            if delivery is not None:
-                return delivery
-        self.failures.note_send()
-        timestamp = self._wall_ms() if timestamp is None else check_send_timestamp(timestamp)
-        try:
-            queues = self._topics.get(topic)
-        except TypeError:
-            queues = None
-        accumulator = self.accumulator
+        now_ms = self._wall_ms()
+        if self.appender is not None:
+            self.appender.now_ms = now_ms
+        self.failures.notes.note()
+        return self._append(check_record(record, now_ms))
+
+    def _append(self, record: CheckedRecord) -> Delivery:
+        queues = self._topics.get(record.topic) if isinstance(record.topic, str) else None
         if queues is None:
-            message = Message(value, key, headers, timestamp)
-            return self._buffer_unrouted(topic, message, partition)
-        if key is None and partition is None and headers is None:
-            open_batch = accumulator.append_value(queues, value, timestamp)
-            if open_batch is not None:
-                return Delivery(open_batch, len(open_batch.values) - 1)
+            return self._buffer_unrouted(record)
         try:
-            batch = accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
+            batch = self.accumulator.append(queues, record, self._open_batch)
         except _STALE_METADATA_ERRORS:
-            self.sender.topics.recheck(topic)
+            self.sender.topics.recheck(record.topic)
             raise
-        if accumulator.wake_at < self.sender.next_send_at:
-            self.sender.schedule_send(accumulator.wake_at)
         return Delivery(batch, len(batch.values) - 1)
 
     def _open_batch(self, queue: PartitionQueue) -> Batch:
@@ -164,26 +134,28 @@ class Writer:
             self.sender.schedule_send(self.accumulator.wake_at)
         return batch
 
-    def _buffer_unrouted(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
+    def _buffer_unrouted(self, record: CheckedRecord) -> Delivery:
         """Buffer a record until its topic's metadata has been looked up."""
-        if type(topic) is not str:
-            check_destination(topic, partition)
+        if type(record.topic) is not str:
+            check_destination(record.topic, record.partition)
         if self._closing:
             raise ClientClosed("the producer is closed")
-        self.check((topic, message.value, message.key, message.headers, partition, None))  # as for an open topic
-        return self.unrouted.add(topic, message, partition)
+        self._check_limits(record)  # as for an open topic
+        return self.unrouted.add(record)
 
     def check(self, record: Record) -> None:
-        """Validate a record against its topic's cached metadata, if there is any."""
-        topic, value, key, headers, partition, _ = record
-        if (queues := self.sender.topics.cached(topic)) is None:
+        """Validate a record, also against its topic's cached metadata, if there is any."""
+        self._check_limits(check_record(record, NO_TIMESTAMP))
+
+    def _check_limits(self, record: CheckedRecord) -> None:
+        if (queues := self.sender.topics.cached(record.topic)) is None:
             return
         try:
-            self.accumulator.check(queues, key, value, headers)
-            if partition is not None:
-                self.accumulator.queue(queues, partition)
+            self.accumulator.check(queues.name, queues.record_limit, record)
+            if record.partition is not None:
+                queues.queue(record.partition)
         except _STALE_METADATA_ERRORS:
-            self.sender.topics.recheck(topic)
+            self.sender.topics.recheck(record.topic)
             raise
 
     async def check_with_refresh(self, record: Record) -> None:
@@ -194,36 +166,12 @@ class Writer:
             await self._refresh_metadata(record[0])
             self.check(record)
 
-    def send_or_defer(
-        self,
-        topic: str,
-        value: Any,
-        key: Any,
-        encoded: bytes,
-        size: int,
-        partition: int | None,
-        timestamp: int,
-    ) -> Delivery:
-        """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh.
-
-        `encoded` holds the record's encoded headers.
-        """
-        queues = self._topics.get(topic)
-        if queues is not None:
-            try:
-                batch = self.accumulator.append_encoded(
-                    queues, key, value, encoded, size, timestamp, partition, self._time()
-                )
-            except _STALE_METADATA_ERRORS:
-                pass
-            else:
-                self.sender.schedule_send(self.accumulator.wake_at)
-                return Delivery(batch, len(batch.values) - 1)
-        message = Message(value, key, decode_headers(encoded), timestamp)
+    def send_or_defer(self, record: CheckedRecord) -> Delivery:
+        """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh."""
         try:
-            return self._buffer_unrouted(topic, message, partition)
+            return self._append(record)
         except _STALE_METADATA_ERRORS:
-            return self.unrouted.add(topic, message, partition)
+            return self.unrouted.add(record)
 
     async def _refresh_metadata(self, topic: str) -> None:
         """Wait for a refresh of the topic's metadata, so that a record is not rejected because of stale metadata."""
@@ -243,7 +191,7 @@ class Writer:
         elif self._yield_at <= self._time():
             await self._yield_to_loop()
         if self.send_appender is not None:
-            self.send_appender.now_ms = self._wall_ms() if self._can_append_directly() else None
+            self.send_appender.now_ms = self._wall_ms() if self._can_append_directly() else -1
         return delivery
 
     def _can_append_directly(self) -> bool:
@@ -288,7 +236,7 @@ class Writer:
         try:
             if self._space_waiters:
                 running = self._begin_send()
-                await self.room(size_of(key, value, headers) + EMPTY_SIZE)
+                await self.room(_space_needed(record))
             while True:
                 try:
                     if (replaced := self.replaced_send_nowait()) is None:
@@ -300,7 +248,7 @@ class Writer:
                     return delivery
                 except BufferFull:
                     running = running or self._begin_send()
-                    await self.room(size_of(key, value, headers) + EMPTY_SIZE)
+                    await self.room(_space_needed(record))
                 except _STALE_METADATA_ERRORS:
                     if refreshed:
                         raise
@@ -323,12 +271,12 @@ class Writer:
         if not self._loop.is_closed():  # otherwise the call's task is being garbage collected
             running.set_result(delivery)
 
-    async def send_buffered(self, record: Record) -> None:
+    async def send_buffered(self, record: CheckedRecord) -> None:
         """Enqueue one of the many serialized records of an exactly-once run. Unlike `send`, this rarely yields."""
-        if record[0] not in self._topics:  # buffering every record until the lookup ends would be slower
-            await self._queues(record[0])
+        if record.topic not in self._topics:  # buffering every record until the lookup ends would be slower
+            await self._queues(record.topic)
             await asyncio.sleep(0)  # the topic enters `_topics` only after the lookup's callers have resumed
-        await self._enqueue(record)
+        await self._enqueue(record.fields())
 
     # -- many records -------------------------------------------------------------------------------------
 
@@ -382,7 +330,7 @@ class Writer:
     async def _send_all(self, queues: TopicQueues, records: Sequence[Any], partition: int | None) -> SendResults:
         if partition is not None and not 0 <= partition < queues.count:
             await self._refresh_metadata(queues.name)
-            self.accumulator.queue(queues, partition)
+            queues.queue(partition)
         parts: list[Part] = []
         try:
             await self._send_chunks(queues, records, partition, parts)
@@ -444,7 +392,7 @@ class Writer:
             and partition is None
             and type(queues.partitioner) in (StickyKeyHash, KeyHash)
         ):
-            # For keyed records, the compiled appender is faster than splitting the columns by partition.
+            # For keyed records, the appender is faster than splitting the columns by partition.
             locations = RecordLocations([], [])
             self.appender.extend(queues, chunk, None, self._wall_ms(), *locations)
             appended = len(locations.batches)
@@ -476,7 +424,7 @@ class Writer:
                 if partition is not None:
                     for span in spans:
                         # `explicit` lists the batch's index ranges of records whose partition the caller chose.
-                        span.batch.explicit += (span.start, span.start + span.length)
+                        span.batch.explicit.extend((span.start, span.start + span.length))
         if accumulator.wake_at < self.sender.next_send_at:
             self.sender.schedule_send(accumulator.wake_at)
 
@@ -503,26 +451,18 @@ class Writer:
                 self.failures.add(batch := Batch.failed(queues.name, 1, error))
             batches.append(batch)
             indexes.append(0 if batch.error else len(batch.values) - 1)
-            if self.accumulator.wake_at < self.sender.next_send_at:
-                self.sender.schedule_send(self.accumulator.wake_at)
 
-    async def _add_one(self, queues: TopicQueues, record: Any, partition: int | None) -> Batch:
+    async def _add_one(self, queues: TopicQueues, item: Any, partition: int | None) -> Batch:
         """Append a record, waiting for space, and return the batch in which it is now the last record."""
-        message = as_message(record)
-        key, value, headers = message.key, message.value, message.headers
-        timestamp = self._wall_ms() if message.timestamp is None else check_send_timestamp(message.timestamp)
-        if not self._space_waiters and not self._closing:
-            try:
-                return self.accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
-            except (BufferFull, RecordTooLarge):
-                pass
+        record = check_record(fields_of(queues.name, item, partition), self._wall_ms())
         try:
-            size = self.accumulator.check(queues, key, value, headers)
+            self.accumulator.check(queues.name, queues.record_limit, record)
         except RecordTooLarge:
             await self._refresh_metadata(queues.name)
-            size = self.accumulator.check(queues, key, value, headers)
-        await self.room(size)
-        return self.accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
+            self.accumulator.check(queues.name, queues.record_limit, record)
+        await self.room(record.size + EMPTY_SIZE)
+        batch: Batch = self.accumulator.append(queues, record, self._open_batch)
+        return batch
 
     # -- buffer space, flush, close -----------------------------------------------------------------------
 
@@ -540,7 +480,7 @@ class Writer:
         entry = (size, self._loop.create_future())
         self._space_waiters.append(entry)
         if self.send_appender is not None:
-            self.send_appender.now_ms = None  # later calls must not overtake this one
+            self.send_appender.disable()  # later calls must not overtake this one
         try:
             await entry[1]
         finally:
@@ -613,7 +553,7 @@ class Writer:
         self._closing = True
         self._topics = {}
         for appender in filter(None, (self.appender, self.send_appender)):
-            appender.now_ms = None  # the `Producer` also refers to the appenders
+            appender.disable()  # the `Producer` also refers to the appenders
         self.appender = self.send_appender = None
         for _, future in self._space_waiters:
             if not future.done():
@@ -675,17 +615,5 @@ async def wait_all(batches: Iterable[Batch]) -> None:
             await wait_for(batch)
 
 
-def as_message(record: Any) -> Message:
-    """Convert a record in any accepted form to a `Message`. Raises `InvalidRecord`."""
-    if isinstance(record, Message):
-        return record
-    if record is None or type(record) is bytes:
-        return Message(record)
-    if isinstance(record, tuple) and len(record) in (2, 3):
-        return Message(record[1], record[0], record[2] if len(record) == 3 else None)
-    if isinstance(record, InvalidRecord):  # stands for a record whose serializer failed
-        raise record
-    raise InvalidRecord(
-        "a record must be bytes, a (key, value) or (key, value, headers) tuple or a Message, not "
-        f"{type(record).__name__}"
-    )
+def _space_needed(record: Record) -> int:
+    return check_record(record, NO_TIMESTAMP).size + EMPTY_SIZE

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from flyq.client.consumer import decode
-from flyq.client.producer.columns import decode_headers, encode_headers
+from flyq.client.producer.checked_record import check_record
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, FlyqError, UnsupportedCodec
@@ -140,10 +140,10 @@ def compare_batch_check(data: bytes) -> None:
 
 
 def round_trip_headers(data: bytes) -> None:
-    """`decode_headers` only ever reads what the same process has encoded."""
+    """`decoded_headers` only ever reads what the same process has encoded."""
     pairs = [line.partition(b"=") for line in data.split(b"\n")]
     headers = tuple((name.decode("latin-1"), value if found else None) for name, found, value in pairs)
-    assert decode_headers(encode_headers(headers)[0]) == headers
+    assert check_record(("t", None, None, headers, None, None), 0).decoded_headers() == headers
 
 
 _RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], base_offset=n) for n in range(4))

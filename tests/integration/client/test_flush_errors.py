@@ -12,7 +12,6 @@ import pytest
 
 import flyq
 from flyq.errors import DeliveryFailed, FlyqError, InvalidRecord, NotAuthorized, RecordTooLarge, UsageError
-from flyq.host import accelerator
 from flyq.protocol import apis
 from tests.support.clients.fake_broker import FakeBroker
 from tests.support.waiting import until
@@ -295,20 +294,11 @@ async def test_a_defect_in_passing_records_on_fails_them(producer, call, monkeyp
 
 @SYNC_ONLY
 async def test_closing_counts_the_records_that_a_defect_has_left_queued(producer, call, monkeypatch):
-    monkeypatch.setattr("flyq.sync.delivery.Inbox._take", None)
+    monkeypatch.setattr("flyq.sync.inbox.Inbox._take", None)
     monkeypatch.setattr("asyncio.base_events.logger.disabled", True)
     await call(lambda: [producer.send("t", b"v") for _ in range(3)])
     assert await failures(call(producer.close)) == 3
     assert isinstance(producer._own_writer._inbox._close_task.exception(), TypeError)
-
-
-@pytest.mark.skipif(not accelerator.ENABLED, reason="needs the accelerator")
-@SYNC_ONLY
-async def test_an_outdated_accelerator_is_not_used(producer, call, monkeypatch, caplog):
-    monkeypatch.delattr("flyq.client.producer._records.NOTES_SENDS")
-    await call(lambda: [producer.send(topic, b"v") for topic in ("t", "missing")])
-    assert await failures(call(producer.flush)) == 1
-    assert "reinstall FlyQ" in caplog.text
 
 
 @pytest.mark.parametrize("method", ["send", "send_nowait", "send_and_wait"])

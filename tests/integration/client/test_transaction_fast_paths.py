@@ -1,4 +1,4 @@
-"""The compiled paths of transactional sends. They begin only after several sends, so each test sends a series."""
+"""The fast paths of transactional sends. They begin only after several sends, so each test sends a series."""
 
 import asyncio
 import sys
@@ -9,7 +9,6 @@ import pytest
 import flyq
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.errors import FencedProducer, FlyqError, RecordTooLarge, TransactionAborted, UsageError
-from flyq.host import accelerator
 
 pytestmark = pytest.mark.slow
 
@@ -23,8 +22,8 @@ def address(flyq_broker):
 
 
 @pytest.fixture
-def python_sends(monkeypatch):
-    """The number of records that have not taken a compiled path."""
+def slow_sends(monkeypatch):
+    """The number of records that have not taken a fast path."""
 
     def counting(method):
         def call(*args):
@@ -34,8 +33,7 @@ def python_sends(monkeypatch):
         return call
 
     calls = []
-    for name in ("_send_one", "send_or_defer"):
-        monkeypatch.setattr(TransactionalWriter, name, counting(getattr(TransactionalWriter, name)))
+    monkeypatch.setattr(TransactionalWriter, "_open_transaction", counting(TransactionalWriter._open_transaction))
     monkeypatch.delitem(sys.modules, "opentelemetry.trace", raising=False)
     return calls
 
@@ -48,15 +46,15 @@ def stored(broker):
     return [record.value for record in broker.read_records("out")]
 
 
-async def test_series_commit_and_abort_with_their_transactions(flyq_broker, address, python_sends):
+async def test_series_commit_and_abort_with_their_transactions(flyq_broker, address, slow_sends):
     async with flyq.connect(address) as client, client.producer(transactional_id="t") as producer:
         for name in (b"first", b"aborted", b"last"):
-            python_sends.clear()
+            slow_sends.clear()
             async with producer.transaction() as transaction:
                 await producer.send_and_wait("out", name)
                 for value in series(name):
                     await producer.send("out", value)
-                assert len(python_sends) < COUNT or not accelerator.ENABLED
+                assert len(slow_sends) < COUNT
                 if name == b"aborted":
                     transaction.abort()
                     with pytest.raises(TransactionAborted):
@@ -104,17 +102,17 @@ async def test_a_task_of_an_aborted_block_cannot_join_the_next_series(flyq_broke
     assert stored(flyq_broker) == series(b"")
 
 
-def test_blocking_series_commit_and_abort_with_their_transactions(flyq_broker, address, python_sends):
+def test_blocking_series_commit_and_abort_with_their_transactions(flyq_broker, address, slow_sends):
     with flyq.sync.connect(address) as client, client.producer(transactional_id="t") as producer:
         for name in (b"first", b"aborted", b"last"):
             with producer.transaction() as transaction:
                 producer.send_and_wait("out", name)
-                python_sends.clear()
+                slow_sends.clear()
                 for value in series(name):
                     producer.send("out", value)
                 if name == b"aborted":
                     transaction.abort()
-            assert name == b"aborted" or len(python_sends) < COUNT or not accelerator.ENABLED
+            assert name == b"aborted" or len(slow_sends) < COUNT
             with pytest.raises(UsageError):
                 producer.send("out", b"outside")
     assert stored(flyq_broker) == [b"first", *series(b"first"), b"last", *series(b"last")]

@@ -1,4 +1,4 @@
-"""Asyncio and synchronous producers that send enough records to use the compiled loops and adaptive batching."""
+"""Asyncio and synchronous producers that send enough records to use the fast paths and adaptive batching."""
 
 from __future__ import annotations
 

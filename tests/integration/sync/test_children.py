@@ -145,8 +145,7 @@ def fork_without_hooks():
 
 def send_in_the_same_millisecond():
     for _ in range(10):
-        if producer._fast_path is not None:
-            producer._writer._inbox.handoff.now_ms = time.time_ns() // 1_000_000
+        producer._writer._inbox.now_ms = time.time_ns() // 1_000_000
         producer.send(topic, b"v")
     producer.flush()
 

@@ -17,6 +17,7 @@ import flyq
 from flyq import TopicPartition, sync
 from flyq.model import errors as e
 from flyq.sync import background
+from flyq.sync.queued_record import queued_record
 from tests.support.clients.sync import Program, end_of, read, silent_address
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 from tests.support.waiting import block_until
@@ -187,7 +188,7 @@ def test_a_child_does_not_use_its_parents_consumer(client: sync.Client, topic: s
     with client.producer() as producer, client.consumer(topic, auto_offset_reset="earliest") as consumer:
         producer.send_many(topic, [b"0", b"1", b"2"])
         assert consumer.getone().offset == 0  # more is lent already
-        open_delivery = sync.Delivery(producer._writer._inbox, 1, topic, b"", None, None, None, 0)
+        open_delivery = sync.Delivery(producer._writer._inbox, queued_record((topic, b"", None, None, None, None), 0))
 
         def work() -> str:
             refused = 0
@@ -480,7 +481,7 @@ def test_exit_leaves_time_for_a_slow_commit_after_a_stuck_producer(
         """
 import asyncio
 from flyq.client.cluster.cluster import Cluster
-from flyq.sync.delivery import Inbox
+from flyq.sync.inbox import Inbox
 client = flyq.sync.connect(address, close_timeout_ms=4000)
 producer = client.producer()
 for value in b"a", b"b":

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import queue
+import sys
 import threading
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from types import FrameType
 from typing import Any
 
 import pytest
 
 from flyq import RecordMetadata, TopicPartition, sync
 from flyq.client.producer.accumulator import Accumulator
-from flyq.client.producer.writer import Writer
+from flyq.host import accelerator
 from flyq.model import errors as e
 from flyq.records.partitioner import PARTITIONERS, KeyHash
 from flyq.sync.background import current
-from flyq.sync.delivery import Inbox
-from tests.support.clients.sync import read
+from tests.support.clients.sync import Program, read
 from tests.support.timeouts import HANG_SECONDS, LONG_MS, LONG_SECONDS
 
 
@@ -106,26 +110,41 @@ def test_a_small_buffer_holds_threads_back(client: sync.Client, topic: str) -> N
     assert most <= 20_000 + 4 * 1200  # a record of each thread may wait on top
 
 
+@contextmanager
+def between_reads(action: Callable[[], object]) -> Iterator[list[None]]:
+    """Act once, after the inbox has counted its waiting bytes. Compiled, no other code can run there."""
+
+    def on_event(frame: FrameType, event: str, _: object) -> None:
+        if event == "return" and frame.f_code.co_name == "_waiting_bytes" and not acted:
+            acted.append(None)
+            action()
+
+    acted: list[None] = []
+    sys.setprofile(on_event)
+    try:
+        yield acted
+    finally:
+        sys.setprofile(None)
+
+
 @pytest.mark.parametrize("call", ["buffered_bytes", "send_nowait"])
-def test_records_that_leave_the_inbox_during_a_call_count_once(silent: sync.Client, monkeypatch, call: str) -> None:
+def test_records_that_leave_the_inbox_during_a_call_count_once(silent: sync.Client, call: str) -> None:
     with silent.producer(raise_errors=False, buffer_memory=20_000) as producer:
-        caller, background, resume = threading.current_thread(), current(), threading.Event()
-        inbox, original = producer._writer._inbox, Writer.buffered_bytes.fget
+        resume, inbox = threading.Event(), producer._writer._inbox
 
-        def after_the_transfer(writer: Writer) -> int:
-            if threading.current_thread() is caller:
-                resume.set()
-                silent._connection.run("test", inbox.drain)
-            return original(writer)
+        def transfer() -> None:
+            resume.set()
+            silent._connection.run("test", inbox.drain)
 
-        background.call_soon(lambda: resume.wait(HANG_SECONDS))
+        current().call_soon(lambda: resume.wait(HANG_SECONDS))
         try:
             for _ in range(12):
                 producer.send_nowait("t", bytes(1000))
-            monkeypatch.setattr(Writer, "buffered_bytes", property(after_the_transfer))
-            if call == "send_nowait":
-                assert not producer.send_nowait("t", bytes(1000)).done
-            assert 12_000 < producer.buffered_bytes < 18_000
+            with between_reads(transfer) as acted:
+                if call == "send_nowait":
+                    assert not producer.send_nowait("t", bytes(1000)).done
+                assert 12_000 < producer.buffered_bytes < 18_000
+            assert acted or accelerator.ENABLED
         finally:
             resume.set()
 
@@ -148,21 +167,34 @@ def test_records_keep_their_buffer_space_while_they_are_routed(silent: sync.Clie
             assert 12_000 < sizes.get(timeout=HANG_SECONDS) < 18_000
 
 
-def test_concurrent_sends_cannot_take_the_same_buffer_space(silent: sync.Client, monkeypatch) -> None:
-    original = Inbox.buffered_bytes
+def test_concurrent_sends_cannot_take_the_same_buffer_space(silent: sync.Client) -> None:
     with silent.producer(raise_errors=False, buffer_memory=4096) as producer:
+        resume, send = threading.Event(), partial(producer.send_nowait, "t", bytes(3000))
+        current().call_soon(lambda: resume.wait(HANG_SECONDS))
+        try:
+            with pytest.raises(e.BufferFull), between_reads(send) as acted:
+                for _ in range(1 + accelerator.ENABLED):
+                    send()
+            assert 3000 < producer.buffered_bytes < 4096 and (acted or accelerator.ENABLED)
+        finally:
+            resume.set()
 
-        def before_another_send(inbox: Inbox) -> int:
-            monkeypatch.setattr(Inbox, "buffered_bytes", original)
-            outdated = inbox.buffered_bytes
-            producer.send_nowait("t", bytes(3000))
-            return outdated
 
-        monkeypatch.setattr(Inbox, "buffered_bytes", property(before_another_send))
-        monkeypatch.setattr(producer._writer._inbox, "handoff", None)  # the compiled path makes no calls
-        with pytest.raises(e.BufferFull):
-            producer.send_nowait("t", bytes(3000))
-        assert producer.buffered_bytes > 3000
+@pytest.mark.slow
+def test_threads_count_their_bytes_separately_without_the_gil(topic: str, program: Program) -> None:
+    text = """
+import threading
+from concurrent.futures import ThreadPoolExecutor
+sys._is_gil_enabled = lambda: False
+with flyq.sync.connect(address) as client, client.producer() as producer, ThreadPoolExecutor(4) as pool:
+    resume, together = threading.Event(), threading.Barrier(4)
+    client._connection.background.call_soon(resume.wait)
+    sent = list(pool.map(lambda _: (together.wait(), producer.send(argv[0], bytes(10_000)))[1], range(4)))
+    print(producer.buffered_bytes // 10_000)
+    resume.set()
+    print(sorted(delivery.result().offset for delivery in sent), producer.buffered_bytes)
+"""
+    assert program(text, topic).communicate(timeout=HANG_SECONDS) == ("4\n[0, 1, 2, 3] 0\n", "")
 
 
 @pytest.mark.parametrize("error", [ValueError, asyncio.CancelledError])
@@ -259,7 +291,7 @@ def test_invalid_records(client: sync.Client, topic: str) -> None:
         assert good.result(10).offset == 0
         with pytest.raises(e.UnknownTopic):
             producer.send_and_wait("nowhere", b"v")
-        with pytest.raises(e.UsageError):
+        with pytest.raises(e.InvalidName):
             producer.send_and_wait(["a", "list"], b"v")  # type: ignore[arg-type]
         assert producer.send_and_wait(topic, b"v").offset == 1
 

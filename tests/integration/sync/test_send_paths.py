@@ -21,7 +21,7 @@ from tests.support.clients.sync import read
 KINDS = {"plain": {}, "typed": {"value_serializer": bytes}, "transactional": {"transactional_id": "paths"}}
 FOREIGN = f"00-{'a' * 32}-{'b' * 16}-01"
 BURST = 50
-"""Enough sends in a row to reach the compiled fast paths."""
+"""Enough sends in a row to reach the fast paths."""
 COUNT = 2 * BURST + 3
 Send = Callable[..., None]
 

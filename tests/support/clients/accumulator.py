@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -9,6 +10,7 @@ from flyq.client.cluster.metadata import PartitionView, TopicView
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
+from flyq.client.producer.checked_record import check_record
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.sequences import Sequencer, TransactionSequencer
 from flyq.client.retry import Backoff
@@ -38,7 +40,10 @@ def topic(acc: Accumulator, partitions: int = 1, limit: int = 1 << 20, name: str
 
 def put(acc: Accumulator, t: TopicQueues, value: bytes, now: float = 0.0, **kwargs: Any) -> Batch:
     fields = {"key": None, "headers": None, "timestamp": 1, "partition": 0} | kwargs
-    return acc.append(t, fields["key"], value, fields["headers"], fields["timestamp"], fields["partition"], now)
+    record = check_record(
+        (t.name, value, fields["key"], fields["headers"], fields["partition"], None), fields["timestamp"]
+    )
+    return acc.append(t, record, partial(acc.open_batch, now=now))
 
 
 class Rig:
@@ -61,7 +66,7 @@ class Rig:
         self.queue: PartitionQueue = self.topic.queues[0]
 
     def put(self, *values: bytes, now: float = 0.0) -> list[Batch]:
-        return [self.acc.append(self.topic, None, v.ljust(100, b"."), None, 1, 0, now) for v in values]
+        return [put(self.acc, self.topic, v.ljust(100, b"."), now) for v in values]
 
     def take(self, now: float = 0.0, room: int = 10**5) -> list[Numbers]:
         transactional = isinstance(self.acc.sequencer, TransactionSequencer)

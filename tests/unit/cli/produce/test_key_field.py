@@ -9,7 +9,7 @@ import pytest
 
 from flyq.cli.produce.command import Job, _parse_block
 from flyq.cli.produce.record_lines import LineParser, LineSplitter, line_parser
-from flyq.client.producer.writer import as_message
+from flyq.client.producer.checked_record import fields_of
 from flyq.model.errors import UsageError
 
 
@@ -87,7 +87,8 @@ def records(parse: LineParser, data: bytes, limit: int = 100) -> tuple[list[tupl
     splitter = LineSplitter()
     job = Job("t", (), None, parse, (), None, None, None)
     block, error = _parse_block(job, splitter, splitter.feed(data), limit)
-    return [(message.key, message.value) for message in map(as_message, block.records)], error and error.message
+    sends = [fields_of("t", item, None) for item in block.records]
+    return [(key, value) for _, value, key, *_ in sends], error and error.message
 
 
 @pytest.mark.parametrize("options", [{"delimiter": b":"}, {"form": "%k:%v"}])

@@ -31,7 +31,22 @@ def moved_apart():
 
 
 def sends_of(*results):
-    return TrackedSends(None, False, 0.0, list(results))
+    sends = TrackedSends(None, False)
+    for result in results:
+        sends.add(result, True)
+    return sends
+
+
+def with_unfinished_call():
+    sends = sends_of()
+    sends.expect(None, (), {}).close()
+    return sends
+
+
+def with_failed_task():
+    sends = sends_of()
+    sends.add_failed_task()
+    return sends
 
 
 @pytest.mark.parametrize("position", range(4))
@@ -79,12 +94,12 @@ def test_only_the_sends_after_the_last_one_that_is_not_known_to_be_stored_are_dr
         lambda: sends_of(delivery(), failed()),
         lambda: sends_of(*moved_apart()),
         lambda: sends_of(SimpleNamespace()),
-        lambda: TrackedSends(None, False, _calls={"token": "send"}),
-        lambda: TrackedSends(None, False, _failed_tasks=(None,)),
+        with_unfinished_call,
+        with_failed_task,
     ],
     ids=["pending", "failed", "second failed", "moved", "other result", "unfinished call", "failed task"],
 )
-def test_attempts_are_closed_up_to_the_first_that_is_not_known_to_be_stored(unknown):
+async def test_attempts_are_closed_up_to_the_first_that_is_not_known_to_be_stored(unknown):
     stored = delivery()
     earlier, later = sends_of(stored, delivery()), sends_of(delivery())
     assert close_stored([stored, stored, earlier, unknown(), later]) == 3

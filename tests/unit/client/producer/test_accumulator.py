@@ -11,8 +11,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from flyq.client.producer import bulk
-from flyq.client.producer.accumulator import PER_RECORD, Accumulator
+from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE, Batch
+from flyq.client.producer.checked_record import PER_RECORD
 from flyq.client.producer.queues import PartitionQueue
 from flyq.model.errors import (
     BufferFull,
@@ -420,7 +421,7 @@ def test_order_and_accounting_hold_for_any_history(history: list[tuple[str, int,
 @pytest.mark.slow
 @given(st.lists(st.binary(max_size=400) | st.sampled_from([None, "take", "answer", "key", "many"]), max_size=80))
 @example([b"v", "many", b""])  # the list has moved on, although the first batch still has room
-def test_the_fast_path_matches_the_general_path(steps: list[Any]) -> None:
+def test_staying_on_the_sticky_partition_is_what_the_partitioner_would_choose(steps: list[Any]) -> None:
     def run(short: bool) -> Any:
         acc = machine(batch_size=1000, buffer_memory=6000)
         t = topic(acc, partitions=3)
@@ -437,9 +438,10 @@ def test_the_fast_path_matches_the_general_path(steps: list[Any]) -> None:
                 made += [span.batch for span in bulk.extend_sticky(acc, t, columns, 7, 0.0)]
             else:
                 key, value = (b"k", b"") if step == "key" else (None, step)
-                batch = acc.append_value(t, value, 7) if short and key is None else None
+                if not short:
+                    t.run = None  # so that the partitioner is asked
                 try:
-                    made.append(batch or acc.append(t, key, value, None, 7, None, 0.0))
+                    made.append(put(acc, t, value, key=key, timestamp=7, partition=None))
                 except BufferFull:
                     made.append(Batch("full", -1, 0.0, 0.0))
         return [(b.partition, list(b.timestamps(0, b.count or len(b.values))), b.size) for b in made], acc.buffered
@@ -460,7 +462,7 @@ def test_each_record_keeps_its_key_and_timestamp(calls: list[tuple[bytes | None,
         if count:
             columns = bulk.columns_of(None if key is None else [key] * count, [value] * count)
             bulk.extend(acc, t.queues[0], columns, timestamp, 0.0)
-        elif key is not None or not acc.append_value(t, value, timestamp):
+        else:
             put(acc, t, value, key=key, timestamp=timestamp, partition=None)
     found = []
     for batch in acc.unfinished():
@@ -478,14 +480,14 @@ def test_each_record_keeps_its_key_and_timestamp(calls: list[tuple[bytes | None,
 def test_a_batch_for_a_frozen_broker_asks_for_a_wakeup_at_its_deadline(waits_for: str) -> None:
     accumulator = machine()
     queues = topic(accumulator)
-    first = accumulator.append(queues, None, b"v", None, 0, 0, 0.0)
+    first = put(accumulator, queues, b"v", 0.0)
     if waits_for == "response":
         assert accumulator.take(queues.queues[0], 10_000, first.ready_at) == [first]
     else:
         queues.queues[0].retry_at = float("inf")
     assert accumulator.expire(first.deadline) == [first]
     accumulator.wake_at = accumulator.next_wakeup()
-    second = accumulator.append(queues, None, b"v", None, 0, 0, first.deadline)
+    second = put(accumulator, queues, b"v", first.deadline)
     assert accumulator.wake_at == second.deadline
 
 
@@ -530,7 +532,7 @@ def test_a_steady_stream_without_keys_spreads_evenly(path: str, latencies: list[
         else:
             if path == "among keys":
                 put(acc, t, b"", now, key=b"%d" % now, partition=None)
-            counts[(acc.append_value(t, value, 1) or put(acc, t, value, now, partition=None)).partition] += 1
+            counts[put(acc, t, value, now, partition=None).partition] += 1
         for queue in acc.ready(now):
             acc.take(queue, MIB, now)
             due[queue.partition] = now + latencies[queue.partition] - 1
@@ -568,7 +570,7 @@ def test_a_burst_without_keys_spreads_evenly_in_one_batch_each(records_per_call:
     for _ in range(5000 // records_per_call):
         if records_per_call > 1:
             bulk.extend_sticky(acc, t, bulk.columns_of(None, [value] * records_per_call), 1, 0.0)
-        elif acc.append_value(t, value, 1) is None:
+        else:
             put(acc, t, value, partition=None)
     sizes = [batch.size for batch in acc.unfinished()]
     assert len(sizes) == 6 and max(sizes) - min(sizes) < (18_000 if records_per_call == 1 else sum(sizes) / 6 / 4), (

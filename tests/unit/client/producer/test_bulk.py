@@ -19,6 +19,7 @@ from flyq.client.retry import Backoff
 from flyq.records.builder import record_size
 from flyq.records.message import Message
 from flyq.records.reader import read_records
+from tests.support.clients.accumulator import put
 
 
 def set_up(partitions: int, partitioner: str = "sticky-key-hash") -> tuple[Accumulator, TopicQueues]:
@@ -96,7 +97,7 @@ def test_the_same_records_arrive_in_order(
 ) -> None:
     acc, topic = set_up(partitions, partitioner)
     for i in range(before):
-        acc.append(topic, None, b"x" * 100, None, 1, i % partitions, 0.0)
+        put(acc, topic, b"x" * 100, partition=i % partitions)
     columns = bulk.as_columns(records)
     assert columns is not None
     held = acc.buffered

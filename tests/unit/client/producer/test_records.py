@@ -1,132 +1,214 @@
-"""The compiled loops against the Python code, and both against the general batch encoder."""
+"""Validating, routing and encoding records, against cbor2, the general batch encoder and the published key hash."""
 
 from __future__ import annotations
 
+import struct
 from collections import OrderedDict
+from collections.abc import Callable
+from contextvars import Context
+from functools import partial
 from random import Random
 from typing import Any
 
+import cbor2
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from flyq.client.partitioner import PARTITIONERS
+from flyq.client.partitioner import PARTITIONERS, KeyHash
 from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.appender import Appender
 from flyq.client.producer.batch import Batch
-from flyq.client.producer.columns import python_encode_columns
+from flyq.client.producer.checked_record import NO_TIMESTAMP, check_record, fields_of
 from flyq.client.producer.queues import TopicQueues
-from flyq.client.producer.writer import as_message
-from flyq.host.clock import SystemClock
-from flyq.model.errors import FlyqError
-from flyq.records.builder import build_batch, check_timestamp
+from flyq.client.producer.send_notes import SendNotes
+from flyq.host import raw
+from flyq.model.errors import InvalidRecord
+from flyq.model.limits import MAX_HEADERS_PER_RECORD
+from flyq.records.builder import build_batch, record_size
+from flyq.records.header import HEADER_SIZE
 from flyq.records.message import Message
-from tests.support.clients.accumulator import machine, topic
+from tests.support.clients.accumulator import machine, put, topic
 
+NOW_MS = 7
 SIZES = st.sampled_from([23, 24, 255, 256, 4096, 65535, 65536])
-DATA = st.none() | st.binary(max_size=40) | SIZES.map(lambda size: b"x" * size)
-PAIRS = st.lists(st.tuples(st.text(max_size=30), st.none() | st.binary(max_size=30)), max_size=4)
-HEADERS = st.none() | PAIRS | PAIRS.map(dict) | PAIRS.map(lambda pairs: tuple(map(list, pairs * 8)))
+DATA = st.none() | st.binary(max_size=40) | SIZES.map(lambda size: b"\xfe" * size)
+NAMES = st.text(max_size=30) | st.sampled_from([23, 24, 63, 64, 256]).map(lambda size: "n" * size)
+PAIRS = st.lists(st.tuples(NAMES, st.none() | st.binary(max_size=30) | st.text(max_size=5)), max_size=4)
+HEADERS = st.none() | PAIRS | PAIRS.map(dict) | PAIRS.map(OrderedDict) | PAIRS.map(lambda p: tuple(map(list, p * 8)))
 MESSAGES = st.builds(Message, DATA, DATA, HEADERS, st.sampled_from([None, 0, 7, 8, 2**62]))
-VALID = MESSAGES | DATA | st.tuples(DATA, DATA) | st.tuples(DATA, DATA, HEADERS)
-UNUSUAL = [
-    "text", bytearray(1), (b"k",), ("k", b"v"), (b"k", memoryview(b"v")),
-    *(Message(b"", timestamp=stamp) for stamp in (-1, -2, 2**62 + 1, 2**70, True, 1.0)),
-    *((b"", b"", bad) for bad in (5, "ab", [()], [(b"h", b"")], {"h": "v"}, {"\ud800": b""}, OrderedDict(h=b""))),
-    *((b"", b"", [("", None)] * count) for count in (1000, 1001)),
-    *((b"", b"", {"h": bytes(size)}) for size in (8179, 8180, 8192)),
+INVALID = [
+    "text", bytearray(1), (b"k",), ("k", b"v"), (b"k", memoryview(b"v")), (b"k", type("Sub", (bytes,), {})()),
+    *(Message(b"", timestamp=stamp) for stamp in (-1, -2, 2**62 + 1, 2**70, True, 1.0, 1_700_000_000)),
+    *((b"", b"", bad) for bad in (5, "ab", [()], [None], [(b"h", b"")], {"h": 1}, {"\ud800": b""}, {"h": "\ud800"})),
+    (b"", b"", [("", None)] * (MAX_HEADERS_PER_RECORD + 1)),
 ]  # fmt: skip
 
 
-@pytest.fixture(scope="module")
-def compiled() -> Any:
-    return pytest.importorskip("flyq.client.producer._records")
+def large_machine() -> Accumulator:
+    return machine(batch_size=1 << 23, buffer_memory=1 << 24, max_request_bytes=1 << 23)
 
 
-def append(acc: Accumulator, queues: TopicQueues, record: Any, partition: Any) -> tuple[int, int] | str:
-    try:
-        message = as_message(record)
-        stamp = 7 if message.timestamp is None else check_timestamp(message.timestamp)
-        batch = acc.append(queues, message.key, message.value, message.headers, stamp, partition, 0.0)
-    except FlyqError as error:
-        return repr(error)
-    return batch.partition, len(batch.values) - 1
+def appender_for(acc: Accumulator, queues: TopicQueues, note_send: Callable[[], None] | None = None) -> Appender:
+    return Appender(acc, {"t": queues}, partial(acc.open_batch, now=0.0), SendNotes(note_send))
 
 
-def columns(batch: Batch) -> tuple[Any, ...]:
-    return batch._run_starts, batch._run_timestamps, batch.keys, batch.values, batch.headers
+def extend(acc: Accumulator, queues: TopicQueues, items: list[Any], partition: Any = None) -> list[tuple[Batch, int]]:
+    batches, indexes = [], []
+    appender_for(acc, queues).extend(queues, items, partition, NOW_MS, batches, indexes)
+    return list(zip(batches, indexes, strict=True))
 
 
-@pytest.mark.slow
+def plain_headers(headers: Any) -> list[list[Any]] | None:
+    pairs = headers.items() if isinstance(headers, dict) else headers or ()
+    return [[name, value.encode() if isinstance(value, str) else value] for name, value in pairs] or None
+
+
+def reference_body(messages: list[Message]) -> bytes:
+    """The five columns of the file format's reference. A column without information is null."""
+    stamps = [NOW_MS if message.timestamp is None else message.timestamp for message in messages]
+    deltas = b"".join(struct.pack("<q", stamp - stamps[0]) for stamp in stamps)
+    keys, headers = [message.key for message in messages], [plain_headers(message.headers) for message in messages]
+    has_keys = any(key is not None for key in keys)
+    values = [message.value for message in messages]
+    return cbor2.dumps(
+        [deltas if any(deltas) else None, keys if has_keys else None, values, headers if any(headers) else None, None]
+    )
+
+
 @given(st.lists(MESSAGES, min_size=1, max_size=30))
+@example([Message(b"", headers=[("h", b"v")] * count) for count in (16, 17, 23, 24, 63, 64, MAX_HEADERS_PER_RECORD)])
+@example([Message(b"", headers={"h": bytes(size)}) for size in (255, 256, 65535, 65536)])
+@example([Message(None)] * 300 + [Message(b"", b"", {"h": None}, 3), Message(None)])
 @settings(deadline=None, max_examples=50)
-def test_a_sealed_batch_equals_that_of_the_general_encoder(messages: list[Message]) -> None:
-    acc = machine(batch_size=1 << 23, buffer_memory=1 << 23, max_request_bytes=1 << 23)
-    queues = topic(acc, limit=1 << 23)
+def test_a_sealed_batch_is_what_cbor2_and_the_general_encoder_write(messages: list[Message]) -> None:
+    acc = large_machine()
+    located = extend(acc, topic(acc, limit=1 << 23), messages)
+    (batch,) = acc.unfinished()
+    assert located == [(batch, index) for index in range(len(messages))]
+    sealed = batch.seal(0)
+    assert sealed[HEADER_SIZE:] == reference_body(messages)
+    assert sealed == build_batch(messages, now_ms=NOW_MS)
+    assert len(sealed) <= batch.size == acc.buffered and acc.appended == len(messages)
+
+
+@given(MESSAGES)
+@settings(deadline=None, max_examples=50)
+def test_a_record_has_the_size_that_the_general_encoder_counts(message: Message) -> None:
+    record = check_record(fields_of("t", message, None), NOW_MS)
+    assert record.size == record_size(message.key, message.value, plain_headers(message.headers))
+
+
+def test_every_form_of_an_item_is_accepted() -> None:
+    acc = large_machine()
+    items = [b"v", None, (b"k", b"v"), (None, None, {"h": b"1"}), Message(b"v", b"k", timestamp=9)]
+    assert len(extend(acc, topic(acc), items)) == len(items)
+    (batch,) = acc.unfinished()
+    expected = [Message(b"v"), Message(None), Message(b"v", b"k"), Message(None, None, {"h": b"1"}), items[-1]]
+    assert batch.seal(0)[HEADER_SIZE:] == reference_body(expected)
+
+
+@pytest.mark.parametrize("item", INVALID, ids=lambda item: ascii(item)[:40].partition(" at ")[0])
+def test_an_invalid_item_stops_the_loop_and_changes_nothing(item: Any) -> None:
+    acc = large_machine()
+    [(batch, _)] = extend(acc, topic(acc), [b"first", item, b"later"])
+    assert batch.seal(0)[HEADER_SIZE:] == reference_body([Message(b"first")]) and acc.buffered == batch.size
+    with pytest.raises(InvalidRecord):
+        check_record(fields_of("t", item, None), NOW_MS)
+
+
+@pytest.mark.parametrize("change", [list.clear, lambda headers: headers.append(("late", b""))])
+def test_headers_that_change_during_the_call_are_refused(change: Callable[[list[Any]], None]) -> None:
+    def pair() -> Any:
+        change(headers)
+        yield from ("h", b"v")
+
+    headers = [pair(), ("other", b"")]
+    with pytest.raises(InvalidRecord, match="changed size"):
+        check_record(("t", b"", None, headers, None, None), NOW_MS)
+
+
+def test_an_encoded_batch_may_exceed_the_reserved_size() -> None:
+    batch = Batch("t", 0, 0.0, 0.0)
+    messages = [Message(bytes([number]) * 1000, timestamp=number) for number in range(100)]
     for message in messages:
-        append(acc, queues, message, None)
+        batch.add(None, message.value, None, message.timestamp, False)
+    assert batch.seal(0)[HEADER_SIZE:] == reference_body(messages)
+
+
+def bitwise_crc32c(data: bytes) -> int:
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
+    return crc ^ 0xFFFFFFFF
+
+
+@pytest.mark.parametrize("name", ["sticky-key-hash", "key-hash"])
+def test_keys_go_to_the_partition_of_their_crc(name: str) -> None:
+    acc, random = large_machine(), Random(1)
+    queues = topic(acc, partitions=7)
+    queues.partitioner = PARTITIONERS.get(name)(random)
+    keys = [random.randbytes(size) for size in (*range(70), 2048, 2049)]
+    chosen = [batch.partition for batch, _ in extend(acc, queues, [(key, b"") for key in keys])]
+    assert chosen == [bitwise_crc32c(key) % 7 for key in keys] == queues.partitioner.for_keys(keys, 7)
+
+
+@pytest.mark.parametrize("chosen", [3, 2**70, None, "0"])
+def test_a_partitioner_that_chooses_no_partition_buffers_nothing(chosen: Any) -> None:
+    acc = machine()
+    queues = topic(acc, partitions=3)
+    wrong = dict.fromkeys(["for_key", "for_keyless"], lambda *_: chosen)
+    queues.partitioner = type("Wrong", (KeyHash,), wrong)(Random(1))
+    for key in (b"k", None):
+        with pytest.raises((IndexError, TypeError)):
+            put(acc, queues, b"v", key=key, partition=None)
+    assert acc.buffered == 0 and acc.is_idle
+
+
+@pytest.mark.parametrize("partition", [3, -1, 2**70, True, "0"])
+def test_a_missing_partition_stops_the_loop(partition: Any) -> None:
+    acc = machine()
+    assert extend(acc, topic(acc, partitions=3), [b"v"], partition) == [] and acc.buffered == 0
+
+
+def test_checked_records_are_appended_up_to_the_first_of_a_closed_topic() -> None:
+    messages = [Message(b"%d" % n, b"k" if n % 2 else None, (("h", b"v"),) * (n % 3), n or None) for n in range(30)]
+    records = [check_record(fields_of("t" if n != 25 else "u", m, None), NO_TIMESTAMP) for n, m in enumerate(messages)]
+    acc = large_machine()
+    appender = appender_for(acc, topic(acc))
+    assert appender.append_checked(records, 0, 10, NOW_MS) == 10
+    assert appender.append_checked(records, 10, 30, NOW_MS) == 25
     (batch,) = acc.unfinished()
-    expected = build_batch(messages, now_ms=7)
-    assert python_encode_columns(*columns(batch))[0][61:] == expected[61:]
-    assert batch.seal(0) == expected and len(expected) <= batch.size
+    assert batch.seal(0)[HEADER_SIZE:] == reference_body(messages[:25])
 
 
-@pytest.mark.slow
-@given(
-    st.lists(
-        st.tuples(VALID | st.sampled_from(UNUSUAL), st.sampled_from([None, None, None, 0, 2, 3, -1, True])), max_size=40
-    ),
-    st.sampled_from(["sticky-key-hash", "key-hash", "round-robin", "kafka-murmur2"]),
-    st.sampled_from([1000, 100_000]),
-)
-@example([(record, None) for record in UNUSUAL], "sticky-key-hash", 100_000)
-@example([((bytes(range(size)), b""), None) for size in range(257)], "sticky-key-hash", 100_000)
-@example([(bytes(size), None) for size in [500] * 120 + [60_000] + [500] * 140], "sticky-key-hash", 100_000)
-@example([(bytes(700), None)] * 250, "kafka-murmur2", 20_000)
-@settings(deadline=None)
-def test_both_implementations_build_the_same_batches(
-    compiled: Any, calls: list[tuple[Any, Any]], partitioner: str, batch_size: int
-) -> None:
-    def run(use_compiled: bool) -> Any:
-        acc = machine(batch_size=batch_size, buffer_memory=200_000, max_request_bytes=100_000)
-        queues = topic(acc, partitions=3)
-        queues.partitioner = PARTITIONERS.get(partitioner)(Random(1))
-        appender = compiled.Appender(acc, {}, lambda queue: acc.open_batch(queue, 0.0))
-        results = []
-        for record, partition in calls:
-            batches, indexes = [], []
-            if use_compiled:
-                appender.extend(queues, [record], partition, 7, batches, indexes)
-            results.append((batches[0].partition, indexes[0]) if batches else append(acc, queues, record, partition))
-        encode = compiled.encode_columns if use_compiled else python_encode_columns
-        built = [(b.partition, b.size, b.explicit, b.sealed or encode(*columns(b))) for b in acc.unfinished()]
-        return results, built, acc.buffered, acc.appended
-
-    assert run(use_compiled=True) == run(use_compiled=False)
+def test_send_accepts_records_only_in_its_millisecond() -> None:
+    acc, senders = machine(), []
+    appender = appender_for(acc, topic(acc), lambda: senders.append(None))
+    for other_time in (-1, raw.wall_ms() - 1):
+        appender.now_ms = other_time
+        assert appender.send("t", b"v", None, None, None, None) is None
+    assert acc.buffered == 0
+    delivery = None
+    while delivery is None:
+        appender.now_ms = raw.wall_ms()
+        delivery = appender.send("t", b"v", None, None, None, None)
+    delivery._batch.finish(5, None)
+    assert (delivery.result().offset, delivery.result().timestamp) == (5, appender.now_ms) and senders
 
 
-@given(st.lists(VALID, max_size=10), st.sampled_from([None, 1]))
-@settings(deadline=None, max_examples=30)
-def test_the_compiled_loop_accepts_every_usual_form(compiled: Any, records: list[Any], partition: int | None) -> None:
-    acc = machine(buffer_memory=1 << 23, max_request_bytes=1 << 23)
-    batches: list[Batch] = []
-    appender = compiled.Appender(acc, {}, lambda queue: acc.open_batch(queue, 0.0))
-    appender.extend(topic(acc, partitions=3), records, partition, 7, batches, [])
-    assert len(batches) == len(records)
+def test_every_new_sender_is_noted() -> None:
+    noted = []
+    notes, first, second = SendNotes(lambda: noted.append(None)), Context(), Context()
 
+    def is_noted(context: Context) -> bool:
+        noted.clear()
+        context.run(notes.note)
+        return bool(noted)
 
-def test_held_records_are_appended_up_to_the_first_that_needs_python(compiled: Any) -> None:
-    messages = [Message(b"%d" % n, b"k" if n % 2 else None, (("h", b"v"),) * (n % 3) or None, n) for n in range(30)]
-    sends = [("t", m.value, m.key, m.headers, None, m.timestamp) for m in messages]
-    sends[25] = ("unknown", *sends[25][1:])
-    acc = machine(batch_size=1 << 20)
-    appender = compiled.Appender(acc, {"t": topic(acc)}, lambda queue: acc.open_batch(queue, 0.0))
-    at = appender.send_each(sends, 2, 30)
-    assert at == 2, "the appender is disabled"
-    for stop, expected in ((10, 10), (30, 25)):
-        while appender.now_ms != (now_ms := SystemClock().wall_ms()):
-            appender.now_ms = now_ms
-            at = appender.send_each(sends, at, stop)
-        assert at == expected
-        appender.now_ms = None
-    (batch,) = acc.unfinished()
-    assert batch.seal(0) == build_batch(messages[2:25], now_ms=0)
+    assert is_noted(first) and is_noted(second) and is_noted(first)
+    notes.forget_context()
+    assert is_noted(first)
+    assert all(is_noted(Context()) for _ in range(10)), "a new context may get the address of a dead one"

@@ -17,7 +17,7 @@ from flyq.records.reader import read_records
 from flyq.security.validation.validators import chain_of
 from flyq.storage.producers.sequence_check import NEW, check_sequences
 from flyq.storage.producers.state import ProducerTable
-from tests.support.clients.accumulator import Rig
+from tests.support.clients.accumulator import Rig, put
 
 NAMING = ["all", "first", "none"]
 
@@ -37,7 +37,8 @@ class Partition:
         """Send a valid record for each dot, and an invalid one for each x."""
         for mark in pattern:
             key, number = b"k" if mark == "." else None, len(self.deliveries)
-            batch = self.acc.append(self.rig.topic, key, b"%d" % number, [("n", b"%d" % number)], number, 0, self.now)
+            value = b"%d" % number
+            batch = put(self.acc, self.rig.topic, value, self.now, key=key, headers=[("n", value)], timestamp=number)
             self.deliveries.append(Delivery(batch, len(batch.values) - 1))
             self.is_valid.append(mark == ".")
 

@@ -14,8 +14,7 @@ from flyq.model.errors import DeliveryTimeout, FlyqError, RecordTooLarge
 def batch(partition: int, count: int, base_offset: int, error: FlyqError | None = None) -> Batch:
     made = Batch("t", partition, 0.0, 1.0)
     for timestamp in range(100, 100 + count):
-        made.begin_run(timestamp)
-        made.values.append(b"")
+        made.add(None, b"", None, timestamp, False)
     made.finish(base_offset, error)
     return made
 

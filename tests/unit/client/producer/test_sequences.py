@@ -32,7 +32,7 @@ from flyq.records.header import BatchHeader, iter_headers
 from flyq.records.reader import read_records
 from flyq.storage.producers.sequence_check import NEW, check_sequences
 from flyq.storage.producers.state import ProducerTable
-from tests.support.clients.accumulator import Rig, numbers
+from tests.support.clients.accumulator import Rig, numbers, put
 
 
 @pytest.fixture
@@ -164,7 +164,7 @@ def test_a_forgotten_partition_needs_a_new_producer_id(rig: Rig) -> None:
     rig.put(b"b")
     assert not rig.acc.lacks_identity and rig.take() == [(7, 0, 1)]
     again = rig.acc.topic(rig.topic.view, rig.topic.partitioner)
-    rig.acc.append(again, None, b"c", None, 1, 0, 0.0)
+    put(rig.acc, again, b"c")
     assert rig.acc.ready(0.0) == [] and rig.acc.lacks_identity and rig.sequencer.identity_to_bump is None
     rig.sequencer.set_identity(Identity(8, 0))
     assert [numbers(batch) for batch in rig.acc.take(again.queues[0], 10**5, 0.0)] == [(8, 0, 0)]
@@ -214,7 +214,7 @@ def test_partitions_have_their_own_sequences() -> None:
     rig.sequencer.set_identity(Identity(7, 0))
     for partition in (0, 1):
         for _ in range(2):
-            rig.acc.append(topic, None, b"v".ljust(150), None, 1, partition, 0.0)
+            put(rig.acc, topic, b"v".ljust(150), partition=partition)
     one, two = topic.queues
     assert [numbers(b) for b in rig.acc.take(one, 300, 0.0)] == [(7, 0, 0)]
     assert [numbers(b) for b in rig.acc.take(two, 300, 0.0)] == [(7, 0, 0)]

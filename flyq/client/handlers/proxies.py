@@ -1,0 +1,86 @@
+"""A handler's `producer` argument, which reports each send to the attempt's `TrackedSends`.
+
+This module is not compiled, because `inspect` and `unittest.mock` recognize only Python's own coroutines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from flyq.client.arguments import checked, to_ms
+from flyq.client.producer.producer import Producer, marked_as_coroutine_function
+
+if TYPE_CHECKING:
+    from flyq.client.handlers.sends import SendCall, TrackedSends
+
+
+async def complete_send(call: SendCall) -> Any:
+    return call.try_at_once() or await call.run()
+
+
+complete_send.__qualname__ = "Producer.send"  # for the warning about a coroutine that was never awaited
+
+
+class _Proxy(msgspec.Struct, eq=False, dict=True, weakref=True):
+    _producer: Any
+    _sends: TrackedSends
+
+    __repr__ = object.__repr__
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_producer"), name)
+
+    def send_nowait(self, *args: Any, **kwargs: Any) -> Any:
+        return self._sends.call(self._producer.send_nowait, args, kwargs)
+
+
+class TrackedProducer(_Proxy):
+    """Stands for a `flyq.Producer`. Its methods are not `async def`, so that they notice a missing `await`."""
+
+    @marked_as_coroutine_function
+    def send(
+        self,
+        topic: str,
+        value: Any = None,
+        *,
+        key: Any = None,
+        headers: Any = None,
+        partition: Any = None,
+        timestamp: Any = None,
+    ) -> Coroutine[Any, Any, Any]:
+        return self._sends.expect_record((topic, value, key, headers, partition, timestamp))
+
+    @marked_as_coroutine_function
+    def send_and_wait(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        return self._sends.expect(self._producer.send_and_wait, args, kwargs)
+
+    @marked_as_coroutine_function
+    def send_many(self, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+        return self._sends.expect(self._producer.send_many, args, kwargs)
+
+    @checked
+    async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
+        if not isinstance(self._producer, Producer):  # in a child process, the parent's proxy raises
+            await self._producer.flush(timeout_ms)
+            return
+        await self._producer._writer.flush(to_ms(timeout_ms))
+        self._sends.raise_failures()
+
+
+class BlockingTrackedProducer(_Proxy):
+    """Stands for a `flyq.sync.Producer`."""
+
+    def send(self, *args: Any, **kwargs: Any) -> Any:
+        return self._sends.call(self._producer.send, args, kwargs)
+
+    def send_many(self, *args: Any, **kwargs: Any) -> Any:
+        return self._sends.call(self._producer.send_many, args, kwargs)
+
+    @checked
+    def flush(self, timeout_ms: int | timedelta | None = None) -> None:
+        self._producer._wait_for_outcomes(timeout_ms)
+        self._sends.raise_failures()

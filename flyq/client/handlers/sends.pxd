@@ -1,0 +1,38 @@
+cimport cython
+
+from flyq.client.producer.appender cimport Appender
+
+cdef object BlockingTrackedProducer, Delivery, PLAIN_SEND, RecordMetadata, TrackedProducer
+cdef object _get_running_loop, complete_send, current_task, get_ident
+
+
+@cython.final
+cdef class _SharedSend:
+    cdef readonly object result
+
+
+@cython.final
+cdef class TrackedSends:
+    cdef object __weakref__
+    cdef public object started, task, thread
+    cdef object _target
+    cdef readonly list _results
+    cdef dict _calls
+    cdef tuple _failed_tasks
+    cdef readonly bint _is_closed
+    cdef bint _is_blocking, _has_warned, _is_dismissed
+
+    cpdef only_delivery(self)
+    cpdef bint is_called_by_handler(self) except -1
+    cpdef add(self, result, bint is_own)
+    cpdef expect(self, send, tuple args, dict kwargs)
+
+
+@cython.final
+cdef class SendCall:
+    cdef TrackedSends sends
+    cdef object send, kwargs
+    cdef tuple args
+    cdef bint is_own
+
+    cdef int _fill(self, TrackedSends sends, send, tuple args, kwargs, bint is_own) except -1

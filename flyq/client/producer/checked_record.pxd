@@ -1,0 +1,40 @@
+cimport cython
+
+from flyq.host cimport raw
+
+cdef raw.i64 _PER_RECORD, _MAX_HEADERS, _PER_HEADER_LIST, _PER_HEADER, _FEW_HEADERS
+cdef bytes _NULL
+cdef list _SHORT_ARRAY_HEADS, _SHORT_TEXT_HEADS, _SHORT_BYTES_HEADS
+cdef dict _header_names
+
+cpdef check_send_timestamp(timestamp)
+cdef raw.i64 _length(item, str role) except -1
+
+
+@cython.final
+@cython.no_gc
+cdef class _HeaderName:
+    cdef bytes start
+    cdef raw.i64 size
+
+
+cdef _HeaderName _header_name(name)
+
+
+@cython.no_gc
+cdef class CheckedRecord:
+    cdef readonly object topic, value, key
+    cdef public object partition
+    cdef readonly bytes headers
+    cdef readonly raw.i64 timestamp, size
+
+    @cython.final
+    cdef int _fill(self, topic, value, key, headers, partition, timestamp, raw.i64 now_ms) except -1
+    @cython.final
+    cdef int _encode_headers(self, headers) except -1
+    @cython.final
+    cdef bytes _with_header(self, bytes entry, name, value)
+
+
+cpdef CheckedRecord check_record(tuple fields, raw.i64 now_ms)
+cpdef tuple fields_of(topic, item, partition)

@@ -1,0 +1,8 @@
+from flyq.client.producer.appender cimport Appender
+from flyq.host cimport raw
+
+cdef object current_output, enclosing_transactions
+
+cpdef current_attempt(writer)
+cpdef list expect_send(writer)
+cpdef bint accepts_sends(writer) except -1
