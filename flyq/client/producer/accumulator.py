@@ -92,7 +92,7 @@ class Accumulator(Buffer):
         super().__init__(buffer_memory, max_request_bytes)
         self.sequencer = sequencer
         self.wake_at = _NEVER
-        self._batch_size = min(batch_size, _MAX_BATCH_SIZE)
+        self._batch_size = int(min(batch_size, _MAX_BATCH_SIZE))
         self._linger = linger or 0.0
         self.adaptive = AdaptiveLinger(buffer_memory, delivery_timeout) if linger is None else None
         self._finished_bytes = 0

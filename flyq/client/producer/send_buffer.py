@@ -51,7 +51,7 @@ class SendBuffer:
         self, cluster: Cluster, settings: ProducerSettings, check_size: Callable[[str, int, CheckedRecord], None]
     ) -> None:
         self._cluster = cluster
-        self._max_bytes = min(settings.max_record_bytes, settings.buffer_memory)
+        self._max_bytes = int(min(settings.max_record_bytes, settings.buffer_memory, 2**62))
         self._lookup_seconds = settings.delivery_timeout_ms / 1000
         self._check_size = check_size
         self._topics: dict[str, _Topic] = {}
@@ -101,7 +101,7 @@ class SendBuffer:
         if view is None:
             return _Topic(name, -1, 0)
         self._partition_counts[name] = len(view.partitions)
-        topic = self._topics[name] = _Topic(name, min(self._limit(view), 2**62) - EMPTY_SIZE, len(view.partitions))
+        topic = self._topics[name] = _Topic(name, self._limit(view) - EMPTY_SIZE, len(view.partitions))
         return topic
 
     def _limit(self, view: TopicView) -> int:

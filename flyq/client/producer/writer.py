@@ -471,7 +471,7 @@ class Writer:
             raise ClientClosed("the producer is closed")
         check_loop(self._loop)
         try:
-            size = min(size, self.accumulator.buffer_memory)
+            size = int(min(size, self.accumulator.buffer_memory))
         except TypeError:
             raise wrong_type("size", "int", size) from None
         if not self._space_waiters and self.accumulator.has_room(size):

@@ -120,3 +120,10 @@ async def test_eager_tasks(broker: FakeBroker) -> None:
         for offset in range(2):
             async with client.producer() as producer:
                 assert (await producer.send_and_wait("t", b"v", key=b"k")).offset == offset
+
+
+async def test_sizes_may_be_floats(client: Client) -> None:
+    producer = client.producer(batch_size=2e3, buffer_memory=5e3, max_request_bytes=4e3)
+    deliveries = [await producer.send("t", bytes(500)) for _ in range(20)]
+    await producer.room(5e3)
+    assert all(delivery.exception() is None for delivery in deliveries) and producer.buffered_bytes == 0

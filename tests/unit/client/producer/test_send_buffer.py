@@ -83,3 +83,11 @@ def test_a_send_after_the_attempt_is_reported(attempt: AttemptOutput) -> None:
     with pytest.raises(UsageError, match="has returned"):
         add(attempt)
     assert len(reported) == 1 and "'t'" in reported[0].message
+
+
+def test_a_limit_may_be_a_float() -> None:
+    cache = SimpleNamespace(topics={"t": SimpleNamespace(partitions=range(3), max_message_bytes=20_000)})
+    attempt = AttemptOutput(SendBuffer(SimpleNamespace(cache=cache), ProducerSettings(buffer_memory=1e4), None))
+    add(attempt)
+    add(attempt, value=bytes(10_000))
+    assert attempt.unchecked == attempt.sends[1:]
