@@ -230,24 +230,6 @@ cdef inline bytearray new_buffer(i64 size):
     return PyByteArray_FromStringAndSize(NULL, size)
 
 
-cdef inline int put_byte(bytearray buffer, i64 at, i64 value) except -1:
-    if at >= PyByteArray_GET_SIZE(buffer):
-        PyByteArray_Resize(buffer, at + 1)
-    PyByteArray_AS_STRING(buffer)[at] = <char>value
-    return 0
-
-
-cdef inline int put_bytes(bytearray buffer, i64 at, const char* data, i64 size) except -1:
-    if at + size > PyByteArray_GET_SIZE(buffer):
-        PyByteArray_Resize(buffer, at + size)
-    memcpy(PyByteArray_AS_STRING(buffer) + at, data, size)
-    return 0
-
-
-cdef inline int extend(bytearray buffer, const char* data, i64 size) except -1:
-    return put_bytes(buffer, PyByteArray_GET_SIZE(buffer), data, size)
-
-
 cdef inline i64 order(bytes first, bytes second) except? -1:
     cdef i64 difference = memcmp(<const char*>first, <const char*>second, min(len(first), len(second)))
     return difference if difference else len(first) - len(second)

@@ -189,19 +189,6 @@ def new_buffer(size: int) -> bytearray:
     return bytearray(size)
 
 
-def put_byte(buffer: bytearray, at: int, value: int) -> None:
-    """Like the other writes, this extends a buffer that ends at `at`."""
-    buffer[at : at + 1] = (value,)
-
-
-def put_bytes(buffer: bytearray, at: int, data: bytes | bytearray, size: int) -> None:
-    buffer[at : at + size] = data
-
-
-def extend(buffer: bytearray, data: bytes | bytearray, size: int) -> None:
-    buffer += data[:size]
-
-
 def order(first: bytes, second: bytes) -> int:
     """Return a negative number if `first` sorts before `second`, 0 if they are equal, and else a positive number."""
     return -1 if first < second else first != second
