@@ -7,7 +7,7 @@ out of order, so `CommitTracker` keeps commits from passing an unfinished record
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from flyq.client.consumer.fetch_state import PartitionState
 from flyq.client.group.commit_tracker import CommitTracker
@@ -113,6 +113,10 @@ class AssignedPartition:
     def done(self, offset: OffsetAndMetadata | None) -> None:
         self.close_cursor()
         self._done = offset
+
+    def done_within(self, limit: int | None) -> OffsetAndMetadata | None:
+        done = self.done
+        return done if done is None or limit is None or done.offset <= limit else OffsetAndMetadata(limit)
 
     def revoke(self) -> None:
         """Stop delivering records of this partition."""
@@ -258,6 +262,8 @@ class AssignmentState:
         of those records, and must then not commit."""
         self.topics_read: set[str] = set()
         """The topics of all current and former partitions."""
+        self.commit_limits: Callable[[], Mapping[AssignedPartition, int]] = dict
+        """Returns the offsets that commits must not pass, although a seek has."""
 
     def add(self, owned: AssignedPartition) -> None:
         self.by_key[owned.key] = owned
@@ -318,11 +324,13 @@ class AssignmentState:
         owner could start at a later offset and skip the records in between.
         """
         offsets_to_commit: dict[AssignedPartition, OffsetAndMetadata] = {}
+        limits = self.commit_limits()
         for owned in self.by_key.values():
             owned.sync_with_tracker()
             owned.sync_with_position()
-            if owned.done is not None and owned.done != owned.committed and not owned.is_seek_provisional:
-                offsets_to_commit[owned] = owned.done
+            done = owned.done_within(limits.get(owned))
+            if done is not None and done != owned.committed and not owned.is_seek_provisional:
+                offsets_to_commit[owned] = done
         return offsets_to_commit
 
     def offsets_after_delivered(self) -> dict[AssignedPartition, OffsetAndMetadata]:

@@ -10,6 +10,8 @@ from random import Random
 import pytest
 
 import flyq
+from flyq.client.group.pauses import Pauses
+from flyq.client.group.runner import Runner
 from flyq.host.concurrency.daemon_executor import DaemonExecutor
 from tests.support.seed import SEED
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
@@ -168,3 +170,18 @@ def test_the_time_limit_names_the_record_that_hangs(client, always_short):
         may_return.set()
         block_until(lambda: committed(client, consumer) == COUNT)
     assert letters() == [b"500"]
+
+
+def test_a_thread_that_has_filled_a_paused_gap_retries_the_next_partition(client, always_short, monkeypatch):
+    """Only the first record of the thread's series counts as one that runs despite a pause."""
+
+    def handle(record):
+        if record.offset == 1 and flyq.current_attempt().number == 1:
+            raise ConnectionError
+        handled.append(record.offset)
+
+    handled = []
+    monkeypatch.setattr(Pauses, "applies_to", lambda _, item: item.record.offset == 0)
+    monkeypatch.setattr(Runner, "_must_wait_for_resume", lambda *_: False)
+    with running(reader(client), handle, concurrency=1, retry=flyq.Retry(2, "1ms")):
+        block_until(lambda: 1 in handled)

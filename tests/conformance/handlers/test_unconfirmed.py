@@ -307,6 +307,7 @@ async def test_a_seek_cannot_skip_a_failed_record_silently(client, target):
             copier = Copier(consumer, producer, before)
             await copier.handled()
             consumer.seek(IN, target)
+            assert consumer._session.assignments.offsets_to_commit().popitem()[1].offset == 0
         if target:
             with pytest.raises(HandlerFailed, match=r"in-0 offset 0.*a seek has skipped"):
                 (await copier.ended()).result()
@@ -314,6 +315,43 @@ async def test_a_seek_cannot_skip_a_failed_record_silently(client, target):
             await copier.finished()
             await copier.stop()
             assert copier.calls == 2 * list(range(COUNT))
+    assert await committed(client) == (0 if target else COUNT)
+
+
+@pytest.mark.parametrize("action", ["commit", "seek"])
+async def test_a_handler_cannot_pass_the_failed_output_of_another_key(client, action):
+    async def handle(record, producer):
+        if record.offset == COUNT:
+            await rejected(producer)
+        elif record.offset > COUNT and action == "commit":
+            with pytest.raises(CommitFailed, match=f"in-0 offset {COUNT} cannot"):
+                await consumer.commit({IN: record.offset})
+            outcomes.append("refused")
+        elif record.offset > COUNT and not outcomes:
+            await consumer.commit()  # waits for the failure
+            consumer.seek(IN, record.offset)
+            outcomes.append("refused")
+
+    outcomes = []
+    async with client.producer() as producer, reader(client) as consumer:
+        await producer.send_many("in", [(b"a", b""), (b"b", b"")])
+        run = consumer.run(handle, producer=producer, concurrency=1, retry=flyq.Retry(1))
+        with pytest.raises(HandlerFailed, match=f"in-0 offset {COUNT}"):
+            await asyncio.wait_for(run, HANG_SECONDS)
+    assert (outcomes, await committed(client)) == (["refused"], COUNT)
+
+
+async def test_a_repeated_handler_may_commit_its_own_record(client):
+    async def before(record, producer):
+        if copier.attempts == [(0, 1)]:
+            await rejected(producer)
+        elif copier.attempts[-1] == (0, 2):
+            await consumer.commit({IN: 1})
+
+    async with client.producer() as producer, reader(client) as consumer:
+        copier = Copier(consumer, producer, before)
+        await copier.finished()
+        await copier.stop()
 
 
 @SUSPENDS
