@@ -6,7 +6,7 @@ from typing import Any, get_args
 
 import msgspec
 
-from flyq.broker import retention_defaults
+from flyq.broker import retention_defaults, retention_files
 from flyq.broker.cluster import cluster_consensus, membership, metadata_check
 from flyq.model.cbor import decode, encode
 from flyq.model.errors import FlyqError
@@ -125,6 +125,13 @@ TARGETS = (
         tree=CBOR,
     ),
     Target("proposed", cluster_consensus._decode_proposed, [encode(_PROPOSED)], tree=CBOR),
+    Target(
+        "peer-retention-file",
+        lambda data: retention_files._parse_peers(decode(data)),
+        [encode([[[2, 1, {"retention.ms": "-1"}]], {"retention.bytes": "5"}])],
+        allowed=(FlyqError, msgspec.ValidationError),
+        tree=CBOR,
+    ),
     Target(
         "peer-retention",
         retention_defaults._parse_response,
