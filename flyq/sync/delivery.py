@@ -6,7 +6,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 from numbers import Real
-from typing import TYPE_CHECKING, TypeAlias
+from typing import Protocol, TypeAlias
 
 import msgspec
 
@@ -15,19 +15,30 @@ from flyq.client.coroutines import needs_running, start_returned
 from flyq.client.producer import batch
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
+from flyq.sync.boundary import Background
 from flyq.sync.deadline import Waiter, seconds_left
 from flyq.sync.queued_record import QueuedRecord
 
-if TYPE_CHECKING:
-    from flyq.sync.inbox import Inbox
-
 DeliveryCallback: TypeAlias = "Callable[[Delivery], object]"
+
+
+class DeliverySource(Protocol):
+    """What a `Delivery` needs of its producer's `Inbox`."""
+
+    keep_callback: Callable[[Delivery, DeliveryCallback], bool] | None
+
+    @property
+    def background(self) -> Background: ...
+
+    def add_waiter(self, record: QueuedRecord, waiter: Waiter) -> None: ...
+
+    def unacknowledged(self, record: QueuedRecord, limit: float) -> TimeoutError: ...
 
 
 class Delivery(msgspec.Struct, gc=False, eq=False):
     """The thread-safe result of sending one record. A timeout while waiting does not cancel the send."""
 
-    _inbox: Inbox
+    _inbox: DeliverySource
     _record: QueuedRecord
 
     __repr__ = object.__repr__

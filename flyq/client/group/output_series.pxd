@@ -1,8 +1,9 @@
 from flyq.client.group.outputs cimport Outputs, OutputTracker
+from flyq.client.handlers.buffered_sends cimport BufferedSends
 from flyq.client.handlers.call cimport Call, Series
 from flyq.host cimport raw
 
-cdef object BufferedSends, HandlerBatch, copy_context, current_output
+cdef object HandlerBatch, copy_context, current_output
 
 
 cdef class OutputSeries(Series):

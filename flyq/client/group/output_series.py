@@ -43,14 +43,15 @@ class OutputSeries(Series):
 
     def begin(self, call: Call) -> Token[Any]:
         # Attempts cannot share this, or a send from a leftover task would join another record's output.
-        call.sends = sends = BufferedSends(self._buffer, producer=self._producer, on_lost_output=self._on_lost_output)
+        call.sends = sends = BufferedSends(self._buffer, self._producer, self._on_lost_output)
         token = current_output.set(sends)
         call.context = copy_context()
         return token
 
     def keep(self, call: Call) -> None:
         """Move a successful attempt's records to `outputs`, unless they have been moved."""
-        sends: Any = call.sends
+        assert type(call.sends) is BufferedSends
+        sends: BufferedSends = call.sends
         if not (records := sends.records):
             return
         sends.records = None

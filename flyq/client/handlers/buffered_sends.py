@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from flyq.client.producer.attempt import AttemptOutput, Send
+from flyq.client.producer.attempt import AttemptOutput, OutputBuffer, Send
 from flyq.client.producer.misuse import NOT_AWAITED, misuse
 from flyq.model.errors import FlyqError
 
 
-class BufferedSends(AttemptOutput, kw_only=True):
+class BufferedSends(AttemptOutput):
     """The sends of one attempt of an exactly-once run, which its producer buffers for a transaction."""
 
-    producer: Any
-    on_lost_output: Callable[[FlyqError], None]
-    records: list[Send] | None = None
+    def __init__(self, buffer: OutputBuffer, producer: Any, on_lost_output: Callable[[FlyqError], None]) -> None:
+        AttemptOutput.__init__(self, buffer)
+        self.producer = producer
+        self.on_lost_output = on_lost_output
+        self.records: list[Send] | None = None
 
     def needs_confirmation(self) -> bool:
         self.records, self.sends = self.sends, None

@@ -5,20 +5,38 @@ This module is not compiled, because `inspect` and `unittest.mock` recognize onl
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import msgspec
 
 from flyq.client.arguments import checked, to_ms
 from flyq.client.producer.producer import Producer, marked_as_coroutine_function
-
-if TYPE_CHECKING:
-    from flyq.client.handlers.sends import SendCall, TrackedSends
+from flyq.client.serialization import Record
 
 
-async def complete_send(call: SendCall) -> Any:
+class _Call(Protocol):
+    """See `sends.SendCall`."""
+
+    def try_at_once(self) -> Any: ...
+
+    async def run(self) -> Any: ...
+
+
+class _Sends(Protocol):
+    """See `sends.TrackedSends`."""
+
+    def call(self, send: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any: ...
+
+    def expect(self, send: Any, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Coroutine[Any, Any, Any]: ...
+
+    def expect_record(self, record: Record) -> Coroutine[Any, Any, Any]: ...
+
+    def raise_failures(self) -> None: ...
+
+
+async def complete_send(call: _Call) -> Any:
     return call.try_at_once() or await call.run()
 
 
@@ -27,7 +45,7 @@ complete_send.__qualname__ = "Producer.send"  # for the warning about a coroutin
 
 class _Proxy(msgspec.Struct, eq=False, dict=True, weakref=True):
     _producer: Any
-    _sends: TrackedSends
+    _sends: _Sends
 
     __repr__ = object.__repr__
 

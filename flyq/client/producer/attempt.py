@@ -4,15 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, TypeAlias
-
-import msgspec
+from typing import Protocol, TypeAlias
 
 from flyq.client.producer.checked_record import CheckedRecord
 from flyq.model.errors import FlyqError
-
-if TYPE_CHECKING:
-    from flyq.client.producer.send_buffer import SendBuffer
 
 Send: TypeAlias = CheckedRecord
 
@@ -20,7 +15,12 @@ OUTPUT_TOPIC = "output_topic"
 """The detail that names the topic in the error of a handler's send, if the topic cannot be used."""
 
 
-class AttemptOutput(msgspec.Struct, eq=False):
+class OutputBuffer(Protocol):
+    async def check(self, attempt: AttemptOutput) -> None:
+        """Validate the attempt's `unchecked` records."""
+
+
+class AttemptOutput:
     """The records that one call of a handler has sent.
 
     Attributes:
@@ -31,13 +31,14 @@ class AttemptOutput(msgspec.Struct, eq=False):
         on_late_send: Set once the call has succeeded. A later send would be missing from the record's output.
     """
 
-    buffer: SendBuffer
-    sends: list[Send] | None = []
-    size: int = 0
-    unchecked: list[Send] = []
-    unstarted: list[None] = []
-    error: FlyqError | None = None
-    on_late_send: Callable[[FlyqError], None] | None = None
+    def __init__(self, buffer: OutputBuffer) -> None:
+        self.buffer = buffer
+        self.sends: list[Send] | None = []
+        self.size = 0
+        self.unchecked: list[Send] = []
+        self.unstarted: list[None] = []
+        self.error: FlyqError | None = None
+        self.on_late_send: Callable[[FlyqError], None] | None = None
 
 
 current_output: ContextVar[AttemptOutput | None] = ContextVar("flyq_output", default=None)

@@ -1,6 +1,7 @@
 cimport cython
 
 from flyq.client.producer cimport checked_record
+from flyq.client.producer.attempt cimport AttemptOutput
 from flyq.client.producer.checked_record cimport CheckedRecord
 from flyq.host cimport raw
 
@@ -18,4 +19,4 @@ cdef class SendBuffer:
     cdef object _cluster, _max_bytes, _lookup_seconds, _check_size
     cdef dict _topics, _partition_counts
 
-    cpdef add(self, attempt, tuple fields, serializer=*)
+    cpdef add(self, AttemptOutput attempt, tuple fields, serializer=*)

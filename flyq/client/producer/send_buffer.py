@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from flyq.client.arguments import check_destination, wrong_type
 from flyq.client.producer import checked_record
-from flyq.client.producer.attempt import OUTPUT_TOPIC
+from flyq.client.producer.attempt import OUTPUT_TOPIC, AttemptOutput
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.checked_record import CheckedRecord
 from flyq.model.errors import FlyqError, RecordTooLarge, UsageError
@@ -20,7 +20,6 @@ from flyq.records.scalars import plain_int
 if TYPE_CHECKING:
     from flyq.client.cluster.cluster import Cluster
     from flyq.client.cluster.metadata import TopicView
-    from flyq.client.producer.attempt import AttemptOutput
     from flyq.client.serialization import Record, RecordSerializer
     from flyq.client.settings import ProducerSettings
 

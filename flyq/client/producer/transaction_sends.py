@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from flyq.client.producer.appender import Appender
-from flyq.client.producer.attempt import current_output
+from flyq.client.producer.attempt import AttemptOutput, current_output
 from flyq.client.producer.transaction import enclosing_transactions
 from flyq.host import raw
 
 if TYPE_CHECKING:
-    from flyq.client.producer.attempt import AttemptOutput
     from flyq.client.producer.batch import Delivery
     from flyq.client.producer.transaction import Transaction
-    from flyq.client.producer.transactional import TransactionalWriter
     from flyq.client.serialization import Record
 
+_Writer: TypeAlias = Any
+"""A `TransactionalWriter`, whose module imports this one."""
 
-def current_attempt(writer: TransactionalWriter) -> AttemptOutput | None:
+
+def current_attempt(writer: _Writer) -> AttemptOutput | None:
     """Return the caller's handler attempt, if it belongs to a run with this producer."""
     attempt: AttemptOutput | None = raw.context_value(current_output)
     return attempt if attempt is not None and attempt.buffer is writer.buffer else None
 
 
-def expect_send(writer: TransactionalWriter) -> list[None]:
+def expect_send(writer: _Writer) -> list[None]:
     """Add a send to those that the caller's block must await. Return the list from which to remove it then."""
     transaction = writer.latest_transaction
     enclosing: tuple[Transaction, ...] = raw.context_value(enclosing_transactions)
@@ -33,7 +33,7 @@ def expect_send(writer: TransactionalWriter) -> list[None]:
     return unstarted
 
 
-def accepts_sends(writer: TransactionalWriter) -> bool:
+def accepts_sends(writer: _Writer) -> bool:
     """Return whether a send of the caller would join the open transaction, so that it needs no further check."""
     transaction = writer.latest_transaction
     if transaction is None or transaction._phase != "open" or transaction._error is not None:
@@ -45,17 +45,16 @@ def accepts_sends(writer: TransactionalWriter) -> bool:
     return not writer._closing and writer.run is None
 
 
-def start_send(writer: TransactionalWriter, record: Record) -> Coroutine[Any, Any, Delivery]:
+def start_send(writer: _Writer, record: Record) -> Any:
     """Return the coroutine of a send. Unlike an `async def`, this can notice that it is never awaited."""
-    attempt = current_attempt(writer)
+    attempt: AttemptOutput | None = current_attempt(writer)
     if attempt is None:
         return writer._send_one(expect_send(writer), False, record)
-    unstarted: list[None] = attempt.unstarted
-    unstarted.append(None)
+    attempt.unstarted.append(None)
     return writer._buffer_one(attempt, record)
 
 
-def append_at_once(writer: TransactionalWriter, record: Record) -> Delivery | None:
+def append_at_once(writer: _Writer, record: Record) -> Delivery | None:
     """Append a serialized record to the open transaction. Return None if it must wait, or needs further checks."""
     inner = writer._writer
     appender: Appender | None = inner.send_appender

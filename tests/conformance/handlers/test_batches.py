@@ -253,7 +253,7 @@ async def test_a_list_that_exceeds_the_time_limit_is_handled_singly(client):
 
     async with Copier(client, "exactly_once", after) as copier:
         await copier.finished()
-    assert copier.calls[1:4] == [[4, 5, 6, 7], [4, 5, 6, 7], [4]]
+    assert copier.calls[1:4] == [[4, 5, 6, 7], [4], [5]]
     assert (await stored(client, "out"), await stored(client, "dead")) == (ALL, [])
 
 
