@@ -30,7 +30,7 @@ def ordinary_kinds(path):
         "stop_iteration": (2, "RuntimeError"),
         "cancelled": (2, "RuntimeError"),
         "fail": (1, "Fail: no such customer"),
-        "fail_in_group": (1, "ExceptionGroup"),
+        "fail_in_group": (1, "Fail"),
         "retry_after": (2, "RetryAfter"),
         "mistyped_topic": (2, "UnknownTopic"),
         "uses_results": (1, None),
