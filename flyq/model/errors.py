@@ -567,3 +567,10 @@ class InvalidRecordState(MetadataError, code=221):
 
 class ShareSessionNotFound(MetadataError, code=222, retriable=True):
     """The Kafka share session has ended, and so have its locks; start a new session."""
+
+
+# -- schemas: 230-249 ----------------------------------------------------------------------------------------
+
+
+class InvalidSchema(MetadataError, code=230):
+    """A schema cannot be parsed, exceeds a limit, or refers to one that it does not list."""
