@@ -8,6 +8,7 @@ from itertools import islice
 from aiohttp import web
 
 from flyq.model.errors import InvalidRequest
+from flyq.model.limits import MAX_LOOKUP_VALUE
 from flyq.model.nearest import misspelled
 
 _HEALTH = "after led unhealthy leaders"
@@ -27,11 +28,11 @@ PARAMETERS = {
     "/v1/topics": "after",
     "/v1/topics/{name}/groups": "after",
     "/v1/topics/{name}/indexes": "after broker",
-    "/v1/topics/{name}/lookup": "field value prefix order limit partition cursor isolation_level partial",
+    "/v1/topics/{name}/lookup": "field value value_hex prefix order limit partition cursor isolation_level partial",
     "/v1/topics/{name}/partitions": "after segments",
     "/v1/topics/{name}/partitions/health": _HEALTH,
     "/v1/topics/{name}/records": "from backwards partition limit key header value cut cursor isolation_level "
-    "dead_letters partial",
+    "dead_letters partial key_hex header_hex value_hex",
     "/v1/transactions": "after all",
 }
 """The parameters of each GET route."""
@@ -49,6 +50,19 @@ def check_names(request: web.Request) -> None:
     for name in islice((name for name in request.query if name not in known), _MAX_CHECKED_NAMES):
         if intended := misspelled(name, absent):
             raise InvalidRequest(f"unknown query parameter {name[:100]!r}; did you mean {intended!r}?")
+
+
+def hex_bytes(query: Mapping[str, str], name: str) -> bytes | None:
+    """Parse bytes in hexadecimal, which are None if absent. Raises `InvalidRequest`."""
+    if name not in query:
+        return None
+    try:
+        data = bytes.fromhex(query[name])
+    except ValueError:
+        raise InvalidRequest(f"`{name}` must be pairs of hexadecimal digits, not {query[name][:20]!r}") from None
+    if len(data) > MAX_LOOKUP_VALUE:
+        raise InvalidRequest(f"`{name}` has {len(data)} bytes; {MAX_LOOKUP_VALUE} are allowed")
+    return data
 
 
 def flag(query: Mapping[str, str], name: str) -> bool:

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from flyq.gateway.query import hex_bytes
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_LOOKUP_VALUE, MIB
@@ -26,23 +27,33 @@ _MAX_HEADER_BYTES = MIB
 
 
 class Filter(NamedTuple):
-    """Selects records by key, by header name (and optionally value), and by a substring of the value."""
+    """Selects records by key, by header name (and optionally value), and by a substring of the value.
 
-    key: bytes | None = None
-    header: tuple[str, bytes | None] | None = None
-    value: bytes = b""
+    Each tuple has alternatives, of which one must match. An empty one matches every record.
+    """
+
+    keys: tuple[bytes, ...] = ()
+    header: str = ""
+    header_values: tuple[bytes, ...] = ()
+    values: tuple[bytes, ...] = ()
 
     @classmethod
     def of(cls, query: Mapping[str, str]) -> Filter:
-        """Parse the query parameters `key`, `header` (`NAME` or `NAME=VALUE`) and `value`. Raises `InvalidRequest`."""
+        """Parse the query parameters `key`, `header` (`NAME` or `NAME=VALUE`) and `value`, and their `_hex` forms.
+
+        Raises `InvalidRequest`.
+        """
         for name in ("key", "header", "value"):
             if len(query.get(name, "")) > MAX_LOOKUP_VALUE:
                 raise InvalidRequest(f"`{name}` is longer than {MAX_LOOKUP_VALUE} characters")
         name, equals, value = query.get("header", "").partition("=")
+        if "header_hex" in query and not name:
+            raise InvalidRequest("`header_hex` is a header's value, so it needs the name in `header`")
         return cls(
-            _bytes(query["key"]) if "key" in query else None,
-            (name, _bytes(value) if equals else None) if name else None,
-            _bytes(query.get("value", "")),
+            _alternatives(query.get("key"), hex_bytes(query, "key_hex")),
+            name,
+            _alternatives(value if name and equals else None, hex_bytes(query, "header_hex")),
+            _alternatives(query.get("value") or None, hex_bytes(query, "value_hex") or None),
         )
 
     @property
@@ -53,15 +64,16 @@ class Filter(NamedTuple):
     @property
     def required_bytes(self) -> list[bytes]:
         """Strings that every matching record contains as it is stored."""
-        name, value = self.header or ("", None)
-        return [each for each in (self.key, self.value, value, _bytes(name)) if each and is_literal(each)]
+        certain = [each[0] for each in (self.keys, self.values, self.header_values) if len(each) == 1]
+        return [each for each in (*certain, _bytes(self.header)) if each and is_literal(each)]
 
     def matches(self, record: StoredRecord) -> bool:
-        return (
-            field_equals(record.key, self.key)
-            and (not self.value or contains(full_bytes(record.value or b""), self.value))
-            and (self.header is None or has_header(record.headers, *self.header))
-        )
+        if self.keys and not any(field_equals(record.key, key) for key in self.keys):
+            return False
+        if self.values and not any(contains(full_bytes(record.value or b""), value) for value in self.values):
+            return False
+        header_values = self.header_values or (None,)
+        return not self.header or any(has_header(record.headers, self.header, value) for value in header_values)
 
 
 class PageRequest(NamedTuple):
@@ -137,11 +149,11 @@ def _checked_batches(data: Buffer, backwards: bool) -> Iterator[tuple[int, Batch
 def format_record(record: StoredRecord, max_field_bytes: int) -> dict[str, Any]:
     """Format a record like `flyq consume -f json`, truncating its fields to `max_field_bytes`.
 
-    The result's "cut" entry has the original size of a truncated key or value, and the original number of headers if
-    some were omitted.
+    The result's "cut" entry has the original size of a truncated key or value, the original number of headers if
+    some were omitted, and in "header_values" the position and original size of each truncated header.
     """
     found: dict[str, Any] = {"offset": record.offset, "timestamp": record.timestamp}
-    sizes: dict[str, int] = {}
+    sizes: dict[str, Any] = {}
     for name, data in (("key", record.key), ("value", record.value)):
         found[name] = json_bytes(_truncate_field(data, max_field_bytes))
         if data is not None and len(full_bytes(data)) > max_field_bytes:
@@ -151,6 +163,8 @@ def format_record(record: StoredRecord, max_field_bytes: int) -> dict[str, Any]:
         if header_budget <= 0:
             sizes["headers"] = len(record.headers)
             break
+        if value is not None and len(full_bytes(value)) > max_field_bytes:
+            sizes.setdefault("header_values", []).append([len(found["headers"]), len(full_bytes(value))])
         value = _truncate_field(value, max_field_bytes)
         found["headers"].append([name, json_bytes(value)])
         header_budget -= 100 + len(name) + len(value or b"")  # the fixed cost limits the number of tiny headers
@@ -173,6 +187,10 @@ def _truncate_field(field: bytes | None, max_bytes: int) -> bytes | None:
 def json_size(record: dict[str, Any]) -> int:
     """Return the size of a record's JSON, in which a control character takes six bytes."""
     return len(msgspec.json.encode(record))
+
+
+def _alternatives(text: str | None, data: bytes | None) -> tuple[bytes, ...]:
+    return tuple(each for each in (None if text is None else _bytes(text), data) if each is not None)
 
 
 def _bytes(text: str) -> bytes:

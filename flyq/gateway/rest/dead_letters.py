@@ -11,6 +11,7 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import json_response
+from flyq.gateway.rest.held_back import held_back
 from flyq.gateway.rest.letter_list import ListedLetter, newest_waiting, summarize
 from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
@@ -67,6 +68,8 @@ class RestDeadLetters:
             self._dispatch, request, topic.topic_id, await settled_letters(self._dispatch, request, topic.topic_id)
         )
         await scan.find_ranges(len(topic.partitions))
+        available = (it for it in range(len(topic.partitions)) if it not in scan.unavailable)
+        held = await held_back(self._dispatch, request, topic.topic_id, available)
         async with self._queue.turn(peer_of(request)):
             await scan.read()
         name, error_type = request.query.get("name"), request.query.get("error_type")
@@ -76,6 +79,7 @@ class RestDeadLetters:
                 **summarize(scan.letters, name, error_type, limit, self._wall_ms()),
                 "more": bool(scan.unread),
                 **scan.unavailable.fields(),
+                **held,
             }
         )
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import heapq
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Sequence
@@ -44,14 +45,27 @@ class ListedLetter(NamedTuple):
             record.timestamp,
             partition,
             record.offset,
-            None if record.key is None else record.key[:_MAX_TEXT].decode(errors="replace"),
+            None if record.key is None else _key_text(record.key),
             failure.source_topic and failure.source_topic[:_MAX_TEXT],
             group_text(failure.group[:MAX_GROUP_ID]) if failure.group else None,
             failure.attempts,
             failure.error_type,
-            failure.error and failure.error[:_MAX_TEXT],
+            failure.error and _shortened(failure.error),
             job_name(record.headers),
         )
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= _MAX_TEXT else f"{text[: _MAX_TEXT - 1]}\u2026"
+
+
+def _key_text(key: bytes) -> str:
+    """Return the start of a key as text or, if it is not UTF-8, in hexadecimal."""
+    start = key[: 4 * (_MAX_TEXT + 1)]  # more characters than are kept
+    try:
+        return _shortened(codecs.getincrementaldecoder("utf-8")().decode(start, final=len(start) == len(key)))
+    except UnicodeDecodeError:
+        return _shortened(start.hex(" "))
 
 
 def newest_waiting(

@@ -13,9 +13,10 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from flyq.gateway.dispatcher import RequestDispatcher, partition_of, reads_uncommitted
-from flyq.gateway.query import flag
+from flyq.gateway.query import flag, hex_bytes
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import format_record, json_size
+from flyq.gateway.rest.held_back import held_back
 from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
 from flyq.host.concurrency.client_queue import ClientQueue
@@ -53,8 +54,9 @@ class RestLookup:
     async def find(self, request: web.Request) -> web.Response:
         """Return a page of matches.
 
-        Query: `field`, `value`, `prefix=1`, `order=newest|oldest`, `limit`, `partition`, `cursor`, `isolation_level`
-        and `partial=1`, which lists the partitions that cannot be searched in `unavailable`.
+        Query: `field`, `value` or `value_hex`, `prefix=1`, `order=newest|oldest`, `limit`, `partition`, `cursor`,
+        `isolation_level` and `partial=1`, which lists the partitions that cannot be searched in `unavailable`, and
+        those that were searched only up to an open transaction in `held_back`.
         """
         query = request.query
         topic = await self._dispatch.topic(request)
@@ -65,7 +67,7 @@ class RestLookup:
         if selected is not None:
             partition_ids = [partition_of(selected, topic.name, len(partition_ids))]
         position, start = _cursor(query.get("cursor", ""), partition_ids)
-        loop = asyncio.get_running_loop()
+        first_position, loop = position, asyncio.get_running_loop()
         limit, deadline = template.limit, loop.time() + _PAGE_SECONDS
         records: list[dict[str, Any]] = []
         bytes_left = _PAGE_BYTES
@@ -93,9 +95,11 @@ class RestLookup:
             if len(records) >= limit or bytes_left <= 0 or loop.time() >= deadline:
                 break
         cursor = f"{partition_ids[position]}:{start}" if position < len(partition_ids) else ""
-        return json_response(
-            {"records": records, "cursor": cursor, **unavailable.fields(partition_count=len(topic.partitions))}
-        )
+        document = {"records": records, "cursor": cursor, **unavailable.fields(partition_count=len(topic.partitions))}
+        if flag(query, "partial") and not template.read_uncommitted:
+            finished = (it for it in partition_ids[first_position:position] if it not in unavailable)
+            document |= await held_back(self._dispatch, request, topic.topic_id, finished)
+        return json_response(document)
 
 
 class _Probe:
@@ -144,9 +148,12 @@ def _parse_query(query: Any) -> LookupRequest:
     if not field or len(field) > 255:
         raise InvalidRequest("`field` must be key, header:NAME, json:PATH or cbor:PATH")
     prefix = flag(query, "prefix")
-    if value is None and not prefix:
+    binary = hex_bytes(query, "value_hex")
+    if value is None and binary is None and not prefix:
         raise InvalidRequest("`value` is missing")
-    data = (value or "").encode("utf-8", "surrogateescape")
+    if value is not None and binary is not None:
+        raise InvalidRequest("a lookup takes either `value` or `value_hex`")
+    data = binary or (value or "").encode("utf-8", "surrogateescape")
     if len(data) > MAX_LOOKUP_VALUE:
         raise InvalidRequest(f"`value` has {len(data)} bytes; {MAX_LOOKUP_VALUE} are allowed")
     if order not in ("newest", "oldest"):

@@ -165,7 +165,7 @@ async def test_a_response_is_bounded_over_all_partitions(server: Any, monkeypatc
 
 def test_a_filter_sees_all_of_a_large_value() -> None:
     data = encode_batch([1], None, [bytes(3 * MIB - 3) + b"needle"], codec=2)
-    (found,) = fill_page(data, Page([], 0, 0), PageRequest(1, 10, Filter(value=b"needle")), 1)[0].records
+    (found,) = fill_page(data, Page([], 0, 0), PageRequest(1, 10, Filter(values=(b"needle",))), 1)[0].records
     assert (found["value"], found["cut"]) == ("\0" * 10, {"value": 3 * MIB + 3})
 
 
@@ -192,7 +192,7 @@ async def test_a_lookup_page_is_bounded_and_continues(server: Any, monkeypatch: 
 
 def test_a_page_of_the_newest_skips_nothing_that_it_had_no_room_for() -> None:
     """All that is looked for lies in one batch, more than a page may have."""
-    data, wanted = batch(0, [b"x"] * 20), PageRequest(3, MIB, Filter(value=b"x"), backwards=True)
+    data, wanted = batch(0, [b"x"] * 20), PageRequest(3, MIB, Filter(values=(b"x",)), backwards=True)
     page, seen = Page([], 20, 0), list[int]()
     while page.next > 0:
         page, _ = fill_page(data, Page([], page.next, 0), wanted, 0)

@@ -77,7 +77,7 @@ class Topic:
             [
                 (direction * record.timestamp, partition, record.offset)
                 for record in read_records(b"".join(log))
-                if self.request.filter.key in (None, record.key)
+                if self.request.filter.keys in ((), (record.key,))
             ][::direction]
             for partition, log in enumerate(self.logs)
         ]
@@ -87,7 +87,7 @@ class Topic:
 BATCHES = st.lists(st.tuples(st.integers(1, 6), st.sampled_from([b"a", b"b"])), min_size=1, max_size=5)
 PARTITIONS = st.lists(st.lists(BATCHES, max_size=3), min_size=1, max_size=4)
 REQUESTS = st.builds(
-    PageRequest, st.integers(1, 9), st.just(MIB), st.sampled_from([Filter(), Filter(key=b"a")]), st.booleans()
+    PageRequest, st.integers(1, 9), st.just(MIB), st.sampled_from([Filter(), Filter(keys=(b"a",))]), st.booleans()
 )
 
 
