@@ -1,0 +1,1 @@
+"""Parses schemas and compares their versions. Only `parsing`, `compatibility` and `base` load without the extra."""
