@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Callable
 from functools import cached_property, partial
 from typing import Any, Self
 from urllib.parse import unquote
@@ -56,8 +55,8 @@ class JsonSchema(ParsedSchema):
     @cached_property
     def _canonical(self) -> jsonschema_rs.CanonicalSchema:
         # Not every draft requires a validator to check `format`, but applications parse the value by it.
-        canonicalize: Callable[..., jsonschema_rs.CanonicalSchema]
-        canonicalize = partial(jsonschema_rs.canonicalize, validate_formats=True, ignore_unknown_formats=True)
+
+        canonicalize: Any = partial(jsonschema_rs.canonicalize, validate_formats=True, ignore_unknown_formats=True)
         schema = canonicalize(self._document, retriever=self._retrieve, base_uri=_BASE_URI)
         # The library does not compare two versions of a reference until they are part of their documents.
         return canonicalize(schema.to_json_schema(), offline=True) if self._imports else schema
