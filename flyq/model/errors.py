@@ -574,3 +574,19 @@ class ShareSessionNotFound(MetadataError, code=222, retriable=True):
 
 class InvalidSchema(MetadataError, code=230):
     """A schema cannot be parsed, exceeds a limit, or refers to one that it does not list."""
+
+
+class RegistryUnavailable(ClientError, code=240, retriable=True):
+    """The schema registry did not answer; the message lists each URL and its error."""
+
+
+class NotRegistered(ClientError, code=241):
+    """The schema registry has no such subject, version or schema (details: error_code)."""
+
+
+class RegistryRefused(ClientError, code=242):
+    """The schema registry refused the request, as it does an incompatible schema (details: error_code)."""
+
+
+class SchemaMismatch(DeserializeError, code=243):
+    """A key or value does not match its schema."""

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from random import Random
 from typing import Any, TypeVar
 
+from flyq.client.cluster.access import ClusterAccess
 from flyq.client.cluster.bootstrap import Address
 from flyq.client.cluster.broker_selector import BrokerSelector
 from flyq.client.cluster.causes import Causes
@@ -102,6 +103,7 @@ class Cluster:
         self._main_cache = main_cache
         self._bootstrap = tuple(bootstrap)
         self._connector = connector
+        self.access = ClusterAccess(lambda: self.addresses, connector)
         self._links: dict[int, _BrokerLink] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._loop = asyncio.get_running_loop()

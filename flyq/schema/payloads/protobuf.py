@@ -1,0 +1,128 @@
+"""Protobuf payloads. Each begins with its *message indexes*: the path to its type among the file's nested messages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache
+from io import BytesIO
+from typing import Any
+
+from fastavro import schemaless_reader, schemaless_writer
+from google.protobuf import descriptor_pb2, json_format, message_factory
+from google.protobuf.message import Message
+
+from flyq.schema.payloads.base import Payloads
+
+_MAX_NESTING = 100
+_MAX_FIELD_SLOTS = 2**26
+"""Two bytes can stand for a message with any number of fields, for which the library allocates memory."""
+_MAX_DEFAULT_FIELDS = 2**21
+
+
+class ProtobufPayloads(Payloads):
+    """A dict is written as the file's first message, unless `message` names another."""
+
+    def __init__(self, schema: Any) -> None:
+        self.file = file = schema.file
+        # `message_types_by_name` does not promise the order of the file.
+        declared = descriptor_pb2.FileDescriptorProto.FromString(file.serialized_pb).message_type
+        self.types = dict(_message_types(declared, file.message_types_by_name, ()))
+        """The message descriptors, by their indexes."""
+        self._indexes = {kind.full_name: _write_indexes(path) for path, kind in self.types.items()}
+        self._class_of = cache(message_factory.GetMessageClass)
+        self._widest = _most_fields(file)
+
+    def split(self, payload: bytes) -> tuple[Any, bytes]:
+        """Return the descriptor of the payload's type, and the message's bytes."""
+        path, size = ((0,), 1) if payload[:1] == b"\0" else _read_indexes(payload)
+        if path not in self.types:
+            raise ValueError(f"the schema has no message with the indexes {list(path)}")
+        return self.types[path], payload[size:]
+
+    def decode(self, payload: bytes) -> Any:
+        kind, body = self.split(payload)
+        return self._class_of(kind).FromString(body)
+
+    def encode(self, value: Any, message: str = "") -> bytes:
+        if not isinstance(value, Message):
+            if not isinstance(value, dict):
+                raise TypeError(f"expected an object with the message's fields, not {type(value).__name__}")
+            empty = self._class_of(self.message_type(message))()
+            value = json_format.ParseDict(value, empty, descriptor_pool=self.file.pool)
+        if (indexes := self._indexes.get(value.DESCRIPTOR.full_name)) is None:
+            raise TypeError(f"the schema has no message {value.DESCRIPTOR.full_name}")
+        # Equal keys must have equal bytes.
+        return indexes + bytes(value.SerializeToString(deterministic=True))
+
+    def message_type(self, name: str) -> Any:
+        for kind in self.types.values():
+            if name in ("", kind.full_name, kind.full_name.removeprefix(f"{self.file.package}.")):
+                return kind
+        raise ValueError(f"the schema has no message {name}".rstrip())
+
+    def to_dict(self, message: Message) -> Any:
+        """Use Protobuf's JSON form, but with the schema's field names, default values and unquoted integers."""
+        return json_format.MessageToDict(
+            message,
+            always_print_fields_with_no_presence=True,
+            preserving_proto_field_name=True,
+            descriptor_pool=self.file.pool,
+            unquote_int64_if_possible=True,
+        )
+
+    def _to_json(self, payload: bytes) -> Any:
+        slots = len(payload) * self._widest
+        if slots <= _MAX_FIELD_SLOTS:
+            message = self.decode(payload)
+            if slots <= _MAX_DEFAULT_FIELDS or _count_fields(message) <= _MAX_DEFAULT_FIELDS:
+                return self.to_dict(message)
+        raise ValueError(f"{len(payload)} bytes are too many for messages with up to {self._widest} fields")
+
+    def _from_json(self, document: Any) -> bytes:
+        return self.encode(document)
+
+
+def _message_types(declared: Any, by_name: Any, parent: tuple[int, ...]) -> Iterator[tuple[tuple[int, ...], Any]]:
+    for index, each in enumerate(declared):
+        if not each.options.map_entry:  # protoc adds such a message for each map, and Confluent counts it
+            kind, path = by_name[each.name], (*parent, index)
+            yield path, kind
+            yield from _message_types(each.nested_type, kind.nested_types_by_name, path)
+
+
+def _most_fields(file: Any) -> int:
+    """Return the number of fields in the widest message that the file's messages can contain."""
+    seen, pending = set(), list(file.message_types_by_name.values())
+    while pending:
+        if (kind := pending.pop()) not in seen:
+            seen.add(kind)
+            pending += [*kind.nested_types, *(field.message_type for field in kind.fields if field.message_type)]
+    return max((len(kind.fields) for kind in seen), default=0)
+
+
+def _count_fields(message: Any) -> int:
+    count = len(message.DESCRIPTOR.fields)
+    for field, value in message.ListFields():
+        if field.message_type is not None:
+            items = [value] if isinstance(value, Message) else value.values() if hasattr(value, "values") else value
+            count += sum(_count_fields(item) for item in items if isinstance(item, Message))
+    return count
+
+
+# The indexes and their number are zigzag varints, like Avro's integers.
+
+
+def _read_indexes(payload: bytes) -> tuple[tuple[int, ...], int]:
+    stream = BytesIO(payload)
+    count: Any = schemaless_reader(stream, "int")
+    if not 0 < count <= _MAX_NESTING:
+        raise ValueError("the payload does not begin with Protobuf message indexes")
+    path: tuple[Any, ...] = tuple(schemaless_reader(stream, "int") for _ in range(count))
+    return path, stream.tell()
+
+
+def _write_indexes(path: tuple[int, ...]) -> bytes:
+    stream = BytesIO()
+    for number in (0,) if path == (0,) else (len(path), *path):
+        schemaless_writer(stream, "int", number)
+    return stream.getvalue()
