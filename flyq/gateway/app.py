@@ -23,7 +23,8 @@ from flyq.gateway.origin import allowed_names, rejection_reason
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.gateway.query import check_names, flag
 from flyq.gateway.quotas import metered
-from flyq.gateway.responses import error_response, json_response
+from flyq.gateway.registry import RegistryApi, is_registry, registry_error
+from flyq.gateway.responses import error_response, json_response, status_of
 from flyq.gateway.rest.live import LiveStreams
 from flyq.gateway.rest.produce import RestProduce
 from flyq.gateway.rest.topics import Rest
@@ -220,6 +221,7 @@ class Gateway:
                 web.get("/v1/live", self.live.serve),
                 *Rest(http_handler(self._registry), self._clock.wall_ms).routes(),
                 *produce.routes(),
+                *RegistryApi(self._registry).routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
                 *session_routes(),
                 *Assets().routes(),
@@ -248,7 +250,7 @@ class Gateway:
         if reason is not None:
             self.counts.origin_rejections += 1
             _log.warning("request from %s refused: %s", request.remote, reason)
-            return error_response(NotAuthorized(reason), 403)
+            return _error_for(request, NotAuthorized(reason), 403)
         try:
             await self._authenticate(request)
             with tracking_client(self._registry.clients, request):
@@ -256,15 +258,18 @@ class Gateway:
                 result = await metered(self._registry, request, handler)
                 return result if request.method == "POST" else check_response_budget(self._registry, result)
         except FlyqError as error:
+            if is_registry(request):
+                needs_login = isinstance(error, NotAuthorized) and session_of(request) is None
+                return registry_error(error, 401 if needs_login else status_of(error))
             return error_response(error) if self._authenticator is None else _auth_error_response(request, error)
         except web.HTTPNotFound:
-            return error_response(UnknownApi(f"path not found: {request.path[:200]}"), 404)
+            return _error_for(request, UnknownApi(f"path not found: {request.path[:200]}"), 404)
         except web.HTTPMethodNotAllowed as error:
-            response = error_response(InvalidRequest(f"{request.path[:200]} does not allow {request.method}"), 405)
+            response = _error_for(request, InvalidRequest(f"{request.path[:200]} does not allow {request.method}"), 405)
             response.headers["Allow"] = ", ".join(sorted(error.allowed_methods))
             return response
         except web.HTTPException as error:
-            return error_response(InvalidRequest(error.reason), error.status)
+            return _error_for(request, InvalidRequest(error.reason), error.status)
 
     async def _authenticate(self, request: web.Request) -> None:
         if self._authenticator is None:
@@ -348,6 +353,10 @@ def _over_tls(
     current = tls()
     protocol, on_rejection = partial(connection, current.binding), logins.report_refused_certificate if logins else None
     return HandshakeOptions(current.context, protocol, current.handshake_cpu_seconds, on_rejection)
+
+
+def _error_for(request: web.Request, error: FlyqError, status: int) -> web.Response:
+    return registry_error(error, status) if is_registry(request) else error_response(error, status)
 
 
 def _auth_error_response(request: web.Request, error: FlyqError) -> web.Response:

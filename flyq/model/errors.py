@@ -580,11 +580,11 @@ class RegistryUnavailable(ClientError, code=240, retriable=True):
     """The schema registry did not answer; the message lists each URL and its error."""
 
 
-class NotRegistered(ClientError, code=241):
+class NotRegistered(MetadataError, code=241):
     """The schema registry has no such subject, version or schema (details: error_code)."""
 
 
-class RegistryRefused(ClientError, code=242):
+class RegistryRefused(MetadataError, code=242):
     """The schema registry refused the request, as it does an incompatible schema (details: error_code)."""
 
 

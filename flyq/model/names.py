@@ -11,6 +11,7 @@ _TOPIC = re.compile(r"[A-Za-z0-9._-]+\Z")
 _TEXT_MEMBER = re.compile(rb"(?![0-9A-Fa-f ]*\Z)[ -~]{17,}\Z")
 SCHEDULES_PREFIX = "flyq-schedules-"
 OUTBOX_PREFIX = "flyq-outbox-"
+SCHEMAS_TOPIC = "_schemas"
 INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"})
 """Only `__consumer_offsets` exists in FlyQ. The names of Kafka's other internal topics are reserved for future use."""
 

@@ -24,6 +24,7 @@ from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
+from flyq.model.messages import registry as rg
 from flyq.model.messages import remote as rm
 from flyq.model.messages import security as s
 from flyq.model.messages import share as sh
@@ -146,6 +147,9 @@ DESCRIBE_CLIENT_PROBLEMS = _register(
 )
 VERIFY_REMOTE_LOG = _register(95, "verify_remote_log", rm.VerifyRemoteLogRequest, rm.VerifyRemoteLogResponse)
 GIVE_UP_REMOTE_STORE = _register(96, "give_up_remote_store", rm.GiveUpRemoteStoreRequest, rm.GiveUpRemoteStoreResponse)
+DESCRIBE_SCHEMAS = _register(100, "describe_schemas", rg.DescribeSchemasRequest, rg.SchemasResponse)
+REGISTER_SCHEMA = _register(101, "register_schema", rg.RegisterSchemaRequest, rg.SchemasResponse)
+ALTER_SCHEMAS = _register(102, "alter_schemas", rg.AlterSchemasRequest, rg.SchemasResponse)
 
 
 def find_api(key: int, version: int) -> Api:

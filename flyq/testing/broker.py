@@ -74,6 +74,7 @@ class FlyqBroker(Helpers):
             fs = UnflushedFileSystem() if config.broker.data_dir == directory else None
             async with Broker(config, fs=fs) as broker:
                 self.bootstrap_servers, self.kafka_bootstrap_servers = broker.address, broker.kafka_address
+                self.registry_url = f"http://{broker.address}/registry"
                 self._addresses = [broker.address]
                 yield
                 self._addresses = []

@@ -30,12 +30,13 @@ class FlyqContainer(DockerContainer):
     Attributes:
         bootstrap_servers: The address for `flyq.connect`, set by `start`.
         kafka_bootstrap_servers: The same for Kafka clients.
+        registry_url: The URL of the schema registry.
     """
 
     def __init__(self, image: str = "flyq", settings: Mapping[str, object] | None = None, **options: Any) -> None:
         environment = as_environment(broker_settings(settings))
         super().__init__(image, **options)
-        self.bootstrap_servers = self.kafka_bootstrap_servers = ""
+        self.bootstrap_servers = self.kafka_bootstrap_servers = self.registry_url = ""
         self.with_envs(**environment).with_exposed_ports(DEFAULT_PORT, KAFKA_PORT)
         self.with_command(["-c", _WAIT_FOR_SCRIPT])
 
@@ -54,6 +55,7 @@ class FlyqContainer(DockerContainer):
         host = f"[{host}]" if ":" in host else host
         self.bootstrap_servers = f"{host}:{self.get_exposed_port(DEFAULT_PORT)}"
         self.kafka_bootstrap_servers = f"{host}:{self.get_exposed_port(KAFKA_PORT)}"
+        self.registry_url = f"http://{self.bootstrap_servers}/registry"
         script = (
             f"export FLYQ_LISTEN__ADVERTISE={shlex.quote(self.bootstrap_servers)}; "
             f"exec flyq serve --host 0.0.0.0 --insecure --kafka-advertise {shlex.quote(self.kafka_bootstrap_servers)}"

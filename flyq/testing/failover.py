@@ -179,6 +179,7 @@ class FlyqCluster(Helpers):
                 async with cluster:
                     await cluster.guard(self.aio._wait_until_rejoined())
                     self.bootstrap_servers, self.kafka_bootstrap_servers = cluster.bootstrap, cluster.kafka_bootstrap
+                    self.registry_url = ",".join(f"http://{it}/registry" for it in cluster.bootstrap.split(","))
                     yield
                     cluster.check()
             except (FlyqError, TimeoutError) as error:

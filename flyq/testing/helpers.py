@@ -275,6 +275,8 @@ class Helpers:
     """The addresses for `flyq.connect`, set when the `with` block is entered."""
     kafka_bootstrap_servers = ""
     """The value of `bootstrap.servers` for Kafka clients, set when the `with` block is entered."""
+    registry_url = ""
+    """The URL of the schema registry, set when the `with` block is entered."""
     aio: AsyncHelpers
     """The same helpers as coroutines."""
     _thread: LoopThread[None]

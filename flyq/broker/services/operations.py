@@ -39,6 +39,7 @@ from flyq.broker.services.proposer import Proposer
 from flyq.broker.services.queues.service import Queues
 from flyq.broker.services.reads.list_offsets import list_offsets
 from flyq.broker.services.reads.lookup import lookup
+from flyq.broker.services.registry.handlers import SchemaRegistry
 from flyq.broker.services.writes.produce import ProduceHandler
 from flyq.broker.services.writes.producer_ids import ProducerIds, init_producer_id
 from flyq.broker.transactions.manager import Transactions
@@ -63,6 +64,7 @@ from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
+from flyq.model.messages import registry as rg
 from flyq.model.messages import remote as rm
 from flyq.model.messages import security as s
 from flyq.model.messages import share as sh
@@ -104,6 +106,7 @@ class Dependencies(NamedTuple):
     transactional: TransactionHandlers
     queues: Queues
     produce: ProduceHandler
+    registry: SchemaRegistry
 
     def new_controller(self) -> ClusterController:
         """Return a new helper that proposes cluster changes. Each helper has its own limit on proposals in flight."""
@@ -427,6 +430,19 @@ _DECLARED = (
         "alter_managed", mg.AlterManagedRequest, mg.AlterManagedResponse,
         lambda d: _bind(managed.alter_managed, d.cluster),
         acl.SUPERUSER, quotas.RATES, audit.MANAGED,
+    ),
+    # The schema registry. Its handlers reach the leader of `_schemas` themselves.
+    ServiceOperation(
+        "describe_schemas", rg.DescribeSchemasRequest, rg.SchemasResponse, lambda d: d.registry.describe,
+        acl.FILTERED_BY_HANDLER, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "register_schema", rg.RegisterSchemaRequest, rg.SchemasResponse, lambda d: d.registry.register,
+        acl.on_subject(Operation.WRITE), quotas.RATES, audit.SUBJECT,
+    ),
+    ServiceOperation(
+        "alter_schemas", rg.AlterSchemasRequest, rg.SchemasResponse, lambda d: d.registry.alter,
+        acl.on_subject(Operation.ALTER), quotas.RATES, audit.SCHEMAS,
     ),
     # Consumer groups
     ServiceOperation(

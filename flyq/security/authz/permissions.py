@@ -94,6 +94,18 @@ def on_group(operation: Operation) -> Permission:
     return Permission(lambda message: [(operation, ResourceKind.GROUP, resource_name(message.group))])
 
 
+def subject_need(operation: Operation, subject: str | None) -> Need:
+    """The subjects `T-key` and `T-value` belong to topic T, and everything else in the registry to the cluster."""
+    topic, _, part = (subject or "").rpartition("-")
+    if topic and part in ("key", "value"):
+        return operation, ResourceKind.TOPIC, topic
+    return Operation.ALTER if operation is Operation.WRITE else operation, ResourceKind.CLUSTER, CLUSTER
+
+
+def on_subject(operation: Operation) -> Permission:
+    return Permission(lambda message: [subject_need(operation, message.subject)])
+
+
 def per_partition(operation: Operation, result: type[m.PartitionResult]) -> Permission:
     """Authorize each partition of a request separately."""
 

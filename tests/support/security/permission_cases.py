@@ -22,6 +22,7 @@ from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
+from flyq.model.messages import registry as rg
 from flyq.model.messages import remote as rm
 from flyq.model.messages import security as s
 from flyq.model.messages import share as sh
@@ -107,6 +108,10 @@ CASES: dict[Api, Case] = {
     apis.RESTORE_REVOCATIONS: Case(bk.RestoreRevocationsRequest(), (EVERYTHING,)),
     apis.DESCRIBE_MANAGED: Case(mg.DescribeManagedRequest(), (EVERYTHING,)),
     apis.ALTER_MANAGED: Case(mg.AlterManagedRequest(), (EVERYTHING,)),
+    apis.REGISTER_SCHEMA: Case(rg.RegisterSchemaRequest("orders-value"), (WRITE,)),
+    apis.ALTER_SCHEMAS: Case(
+        rg.AlterSchemasRequest(rg.Alteration.DELETE, "orders-key"), ((OP.ALTER, KIND.TOPIC, "orders"),)
+    ),
     apis.ALTER_STANDBY: Case(bk.AlterStandbyRequest(ORDERS, None), (EVERYTHING,)),
     apis.FREEZE_TOPIC: Case(bk.FreezeTopicRequest(ORDERS), (EVERYTHING,)),
     apis.ALTER_VOTERS: Case(c.AlterVotersRequest([1]), on_cluster(OP.CLUSTER_ACTION)),

@@ -12,6 +12,7 @@ from flyq.broker.services.policies.previous_values import previous_values
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAuthorized, error_from_code
 from flyq.model.messages.core import TopicAlteration
+from flyq.model.messages.registry import LATEST, AlterSchemasRequest
 from flyq.model.messages.security import AlterAclsRequest
 from flyq.model.names import group_text
 from flyq.model.reports.limits import abbreviate
@@ -87,6 +88,8 @@ STANDBY = AuditPolicy(
 ACKNOWLEDGE_DATA_LOSS = AuditPolicy(
     lambda message, image: [f"{_partition(message, image)} at recovery epoch {message.recovery_epoch}"]
 )
+SUBJECT = AuditPolicy(lambda message, image: [message.subject])
+SCHEMAS = AuditPolicy(lambda message, image: [_schemas_change(message)])
 RECOVERY = AuditPolicy(
     lambda message, image: [
         f"{_partition(message, image)} from broker {message.broker_id}: {message.reason or 'no reason given'}"
@@ -179,6 +182,15 @@ def _acl_changes(message: AlterAclsRequest) -> list[str]:
     for sign, acls in (("+", message.add), ("-", message.remove)):
         changes += [f"{sign} {Acl(*msgspec.structs.astuple(acl))}" for acl in acls]
     return changes
+
+
+def _schemas_change(message: AlterSchemasRequest) -> str:
+    version = (
+        "" if message.version is None else f" version {'latest' if message.version == LATEST else message.version}"
+    )
+    value = f" to {message.setting}" if message.setting else ""
+    change = f"{message.alteration}{version}{' permanently' if message.permanent else ''}{value}"
+    return f"{message.subject or 'the registry'} ({change})"
 
 
 def _partition(ref: Any, image: MetadataImage) -> str:

@@ -66,7 +66,14 @@ TRANSACTIONAL_PRODUCE = Case(
     m.ProduceRequest([m.ProducePartition(ORDERS, 0)], transactional_id=b"billing"), (WRITE_ID, WRITE)
 )
 OPEN = {apis.API_VERSIONS, apis.AUTHENTICATE}
-TO_ALL_USERS = {apis.METADATA, apis.DESCRIBE_TOPICS, apis.LIST_GROUPS, apis.DESCRIBE_USERS, apis.DESCRIBE_TOKENS}
+TO_ALL_USERS = {
+    apis.METADATA,
+    apis.DESCRIBE_TOPICS,
+    apis.LIST_GROUPS,
+    apis.DESCRIBE_USERS,
+    apis.DESCRIBE_TOKENS,
+    apis.DESCRIBE_SCHEMAS,
+}
 """They show what may be seen; tested one by one below."""
 
 

@@ -45,7 +45,7 @@ class Rig:
         self.early_writes = EarlyWrites(
             TransactionMetadata(lambda: self.image, self._barrier, self._add, self.changes.wait)
         )
-        self._handler = ProduceHandler(world.logs, self.early_writes)
+        self._handler = ProduceHandler(world.logs, self.early_writes, None)
         self._make_request = make_request
 
     def catch_up(self) -> None:

@@ -46,7 +46,7 @@ def batch(*values: bytes, key: bytes | None = None) -> bytearray:
 @pytest.fixture
 async def handler(world: Any) -> ProduceHandler:
     unused: Any = None  # `test_early_writes.py` covers transactions
-    return ProduceHandler(world.logs, unused)
+    return ProduceHandler(world.logs, unused, unused)
 
 
 @pytest.fixture

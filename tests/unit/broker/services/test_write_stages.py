@@ -35,7 +35,7 @@ class SampledWrite:
         data = batch(b"a", keys=[b"k"])
         message = m.ProduceRequest([m.ProducePartition(1, number, len(data)) for number in range(2)], acks)
         request = ServiceRequest(Peer(), message, memoryview(data * 2), SimpleNamespace(mark=self.marks.append))
-        self.reply = ProduceHandler(world.logs, None).produce(request)
+        self.reply = ProduceHandler(world.logs, None, None).produce(request)
 
     def flush(self, number):
         self.flushes.flushed(self.partitions[number].id, self.partitions[number].log_end_offset)

@@ -1,0 +1,210 @@
+"""The records of `_schemas`, in the format of Confluent's registry. Keys and values are JSON.
+
+FlyQ adds a `Claim`, whose key type other registries ignore, and a header with each schema's identity.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import logging
+import uuid
+from collections.abc import Iterable, Iterator
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from flyq.host.filesystem import Buffer
+from flyq.records.builder import BatchBuilder
+from flyq.records.decoding.slices import open_slices
+from flyq.records.header import iter_headers
+from flyq.records.message import StoredRecord
+from flyq.schema.definition import Compatibility, Reference, SchemaType
+
+_log = logging.getLogger("flyq.registry")
+
+SCHEMA, CONFIG, MODE, NOOP = "SCHEMA", "CONFIG", "MODE", "NOOP"
+DELETE_SUBJECT, CLEAR_SUBJECT = "DELETE_SUBJECT", "CLEAR_SUBJECT"
+CONTEXT_PREFIX = ":."
+"""Starts a subject in one of Confluent's contexts. Each context has its own ids, so FlyQ ignores their records."""
+_IDENTITY_HEADER = "flyq.identity"
+
+
+class Key(msgspec.Struct, frozen=True, gc=False):
+    """What a record is about."""
+
+    keytype: str
+    subject: str | None = None
+    version: int | None = None
+
+    def encode(self) -> bytes:
+        """Return the bytes that Confluent's registry writes, because compaction compares them."""
+        fields = {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
+        return msgspec.json.encode(fields | {"magic": int(self.keytype == SCHEMA)})
+
+
+class Version(msgspec.Struct, frozen=True, rename="camel", gc=False):
+    """One version of a subject. Only other registries write `metadata`, `rule_set` and `md5`.
+
+    `identity` is that of `flyq.schema.formats` when the version was registered, or empty.
+    """
+
+    subject: str
+    version: int
+    id: int
+    schema: str
+    schema_type: SchemaType = SchemaType.AVRO
+    references: tuple[Reference, ...] | None = None
+    deleted: bool = False
+    metadata: Any = None
+    rule_set: Any = None
+    md5: str | None = None
+    identity: str = ""
+
+    @property
+    def key(self) -> Key:
+        """The key of its record."""
+        return Key(SCHEMA, self.subject, self.version)
+
+    @property
+    def content(self) -> tuple[SchemaType, str, tuple[Reference, ...]]:
+        """What its id stands for."""
+        return self.schema_type, self.schema, self.references or ()
+
+    def guid(self) -> str:
+        """Return the name of the schema in record headers, which Confluent derives from its content."""
+        if self.md5:
+            return str(uuid.UUID(bytes=base64.b64decode(self.md5)))
+        digest = hashlib.md5(self.schema.encode(), usedforsecurity=False)
+        for reference in self.references or ():
+            digest.update((reference.name + reference.subject).encode() + reference.version.to_bytes(4, signed=True))
+        return str(uuid.UUID(bytes=digest.digest()))
+
+    def schema_fields(self) -> dict[str, Any]:
+        """Return the JSON fields that do not depend on the subject."""
+        optional = {
+            "schemaType": None if self.schema_type is SchemaType.AVRO else self.schema_type,
+            "references": self.references,
+            "metadata": self.metadata,
+            "ruleSet": self.rule_set,
+        }
+        return {name: value for name, value in optional.items() if value} | {"schema": self.schema}
+
+    def fields(self) -> dict[str, Any]:
+        """Return the JSON fields that records and responses share."""
+        return {"subject": self.subject, "version": self.version, "id": self.id, **self.schema_fields()}
+
+
+class Config(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
+    """The settings of a subject or of the registry. None means inherited. FlyQ always normalizes."""
+
+    compatibility_level: Compatibility | None = None
+    normalize: bool | None = None
+
+
+class Mode(StrEnum):
+    """Which changes are allowed."""
+
+    READWRITE = "READWRITE"
+    READONLY = "READONLY"
+    READONLY_OVERRIDE = "READONLY_OVERRIDE"
+    IMPORT = "IMPORT"
+
+
+class ModeValue(msgspec.Struct, frozen=True):
+    """The mode of a subject or of the registry."""
+
+    mode: Mode
+
+
+class DeletedSubject(msgspec.Struct, frozen=True):
+    """Soft-deletes the versions up to `version`."""
+
+    subject: str
+    version: int = 0
+
+
+class Claim(msgspec.Struct, frozen=True):
+    """Ends each of FlyQ's writes, so a topic whose last record is something else has another writer.
+
+    Attributes:
+        next_id: Above every id that was given out, including those whose records compaction has removed.
+        origin: Names the log in which the claim was written. In a copy of it, later ids may have been lost.
+        released: FlyQ has handed the topic to an external registry.
+    """
+
+    next_id: int
+    origin: str
+    released: bool = False
+
+
+CLAIM_KEY = Key(NOOP, "flyq")
+_IGNORED_KEY = Key(NOOP)
+
+
+class Record(NamedTuple):
+    """A change. A `value` of None deletes the key. `stored_key` is set if the key is not in its usual encoding."""
+
+    key: Key
+    value: Any
+    stored_key: bytes | None = None
+
+
+_decode_key = msgspec.json.Decoder(Key).decode
+_VALUE_DECODERS: dict[str, msgspec.json.Decoder[Any]] = {
+    SCHEMA: msgspec.json.Decoder(Version),
+    CONFIG: msgspec.json.Decoder(Config),
+    MODE: msgspec.json.Decoder(ModeValue),
+    DELETE_SUBJECT: msgspec.json.Decoder(DeletedSubject),
+    CLEAR_SUBJECT: msgspec.json.Decoder(DeletedSubject),
+    NOOP: msgspec.json.Decoder(Claim),
+}
+
+
+def decode_batches(data: Buffer, start: int = 0) -> list[Record]:
+    """Decode the records from offset `start` on. Those that FlyQ cannot use become `NOOP`. Raises `CorruptBatch`."""
+    return [_decode(record) for record in stored_records(data) if record.offset >= start]
+
+
+def stored_records(data: Buffer) -> Iterator[StoredRecord]:
+    """Yield the records of verified batches. It may wait for the memory budget of `flyq.records.decoding.budget`."""
+    for position, header in iter_headers(data):
+        if header.record_count:
+            with open_slices(memoryview(data)[position : position + header.size], header) as slices:
+                yield from slices.records()
+
+
+def _decode(record: StoredRecord) -> Record:
+    try:
+        key = _decode_key(record.key or b"")
+        is_unknown = key.keytype not in _VALUE_DECODERS or (key.keytype == NOOP and key != CLAIM_KEY)
+        if is_unknown or (key.subject or "").startswith(CONTEXT_PREFIX):
+            return Record(_IGNORED_KEY, None)
+        value = _VALUE_DECODERS[key.keytype].decode(record.value) if record.value else None
+        if isinstance(value, Version):
+            identity = dict(record.headers or ()).get(_IDENTITY_HEADER) or b""
+            value = replace(value, identity=bytes(identity).decode())
+            value.guid()  # refuses a malformed digest or reference
+            key = value.key
+    except (ValueError, OverflowError, RecursionError) as error:
+        _log.warning("the registry ignores the record at offset %d of its topic: %s", record.offset, error)
+        return Record(_IGNORED_KEY, None)
+    return Record(key, value, None if record.key == key.encode() else bytes(record.key or b""))
+
+
+def encode_batch(records: Iterable[Record], now_ms: int) -> bytearray:
+    """Return one batch, which a log stores whole or not at all."""
+    builder = BatchBuilder()
+    for key, value, stored_key in records:
+        headers = None
+        if isinstance(value, Version):
+            headers = ((_IDENTITY_HEADER, value.identity.encode()),) if value.identity else None
+            value = value.fields() | ({"md5": value.md5} if value.md5 else {}) | {"deleted": value.deleted}
+        elif value is not None and key.keytype in (CONFIG, MODE) and key.subject is not None:
+            value = {"subject": key.subject} | msgspec.to_builtins(value)
+        builder.append(
+            stored_key or key.encode(), None if value is None else msgspec.json.encode(value), headers, now_ms
+        )
+    return builder.build()

@@ -1,0 +1,122 @@
+"""Finds a submitted schema among a subject's versions, checks its compatibility, and decides its registration."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from flyq.model.errors import InvalidSchema
+from flyq.model.limits import MIB
+from flyq.registry.changes import Change, check_writable
+from flyq.registry.checker import SchemaChecker
+from flyq.registry.errors import Code
+from flyq.registry.queries import version_fields
+from flyq.registry.records import Mode, Record, Version
+from flyq.registry.state import RegistryState
+from flyq.registry.submission import MAX_ID, Submission, check_subject
+from flyq.schema.definition import Compatibility
+
+MAX_VERSIONS = 100_000
+MAX_TOTAL_SIZE = 256 * MIB
+"""The limits on all subjects together, which every broker keeps in memory."""
+
+
+class Registrar:
+    """Handles one schema for one subject. Its methods raise `InvalidSchema`, and the errors of `SchemaChecker`."""
+
+    def __init__(self, state: RegistryState, checker: SchemaChecker, subject: str, submission: Submission) -> None:
+        self._state, self._checker, self._subject, self._submission = state, checker, subject, submission
+        self._given = submission.as_version(state, subject)
+
+    async def _parsed(self, *, is_new: bool) -> Version:
+        """Return the schema in the form in which it would be stored."""
+        parsed = await self._checker.parse(self._state.resolve(*self._given.content), is_new=is_new)
+        return replace(self._given, schema=parsed.text, identity=parsed.identity)
+
+    async def find(self, versions: list[Version]) -> Version | None:
+        """Return the highest of `versions` that has the same schema, however it is formatted."""
+        given = self._given
+        candidates = [it for it in reversed(versions) if it.content[::2] == given.content[::2]]
+        if found := next((it for it in candidates if it.schema == given.schema), None):
+            return found
+        if not candidates:
+            return None
+        wanted = await self._parsed(is_new=False)
+        if found := next((it for it in candidates if it.identity == wanted.identity), None):
+            return found
+        # Other registries store no identity, and that of another release may differ.
+        for candidate in candidates:
+            try:
+                parsed = await self._checker.parse(self._state.resolve(*candidate.content))
+            except InvalidSchema:
+                continue
+            if parsed.identity == wanted.identity:
+                return candidate
+        return None
+
+    async def incompatibilities(self, versions: list[Version]) -> list[str]:
+        """Return why the subject's level does not allow the schema after `versions`."""
+        wanted, level = await self._parsed(is_new=True), self._state.config(self._subject).compatibility_level
+        if not versions or level is None or level is Compatibility.NONE:
+            return []
+        resolve = self._state.resolve
+        try:
+            earlier = {it.version: resolve(*it.content) for it in (versions if level.transitive else versions[-1:])}
+        except InvalidSchema as error:
+            return [f"cannot decide, because an earlier version is incomplete: {error.message}"]
+        return await self._checker.incompatibilities(resolve(*wanted.content), earlier, level)
+
+    async def register(self, next_id: int) -> Change:
+        """Decide the registration, while the state does not change. A new schema gets `next_id`.
+
+        Also raises `RegistryRefused`.
+        """
+        state, subject, chosen_id = self._state, self._subject, self._submission.chosen_id
+        check_subject(subject)
+        live = state.versions(subject)
+        number = max(self._submission.version or 0, 0)
+        same = [it for it in live if chosen_id in (None, it.id) and number in (0, it.version)]
+        if (found := await self.find(same)) is not None:
+            return Change([], version_fields(found))
+        self._check_allowed(live)
+        new = await self._parsed(is_new=chosen_id is None)
+        following = max(state.subjects.get(subject, ()), default=0) + 1
+        if chosen_id is not None:
+            new = await self._imported(replace(new, id=chosen_id, version=number or following))
+        elif number not in (0, following):
+            raise InvalidSchema(f"the next version of subject '{subject}' is {following}, not {number}")
+        elif problems := await self.incompatibilities(live):
+            raise Code.INCOMPATIBLE.error(
+                f"Schema being registered is incompatible with an earlier schema for subject '{subject}' at level "
+                f"{state.config(subject).compatibility_level}: {'; '.join(problems)}"
+            )
+        elif equal := await self.find(state.versions(subject, deleted=True)) or state.equal_to(new):
+            new = replace(equal, subject=subject, version=following, deleted=False)
+        else:
+            new = replace(new, id=next_id, version=following)
+        if max(new.id, new.version) > MAX_ID:
+            raise Code.NOT_PERMITTED.error(f"ids and versions end at {MAX_ID}, which has been reached")
+        return Change([Record(new.key, new)], version_fields(new))
+
+    def _check_allowed(self, live: list[Version]) -> None:
+        state, subject = self._state, self._subject
+        check_writable(state, subject)
+        if self._submission.chosen_id is None and state.mode(subject) is Mode.IMPORT:
+            raise Code.NOT_PERMITTED.error(f"Subject {subject} is in import mode, so a schema needs an id")
+        if self._submission.chosen_id is not None and state.mode(subject) is not Mode.IMPORT:
+            raise Code.NOT_PERMITTED.error(f"Subject {subject} is not in import mode, so a schema cannot have an id")
+        if live and live[-1].rule_set:
+            raise Code.NOT_PERMITTED.error(f"Subject {subject} has rules, which a new version in FlyQ would lose")
+        if state.version_count >= MAX_VERSIONS or state.size + len(self._given.schema) > MAX_TOTAL_SIZE:
+            raise Code.NOT_PERMITTED.error(
+                f"the registry holds at most {MAX_VERSIONS} versions and {MAX_TOTAL_SIZE // MIB} MiB; delete some "
+                "permanently"
+            )
+
+    async def _imported(self, new: Version) -> Version:
+        if self._state.version(new.subject, new.version) is not None:
+            raise Code.NOT_PERMITTED.error(f"Subject {new.subject} already has version {new.version}")
+        if not (uses := self._state.uses(new.id)):
+            return new
+        if await self.find(uses[-1:]) is None:
+            raise Code.NOT_PERMITTED.error(f"Overwrite new schema with id {new.id} is not permitted.")
+        return replace(uses[-1], subject=new.subject, version=new.version, deleted=False)

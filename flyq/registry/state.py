@@ -1,0 +1,201 @@
+"""The subjects, schemas and settings that the records of `_schemas` add up to. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from flyq.model.errors import InvalidSchema
+from flyq.model.limits import MAX_SCHEMA_IMPORTS
+from flyq.registry import records as r
+from flyq.registry.records import Claim, Config, Key, Mode, Record, Version
+from flyq.schema.definition import Compatibility, Definition, Reference, SchemaType
+
+MAX_REFERENCE_DEPTH = 100
+DEFAULT_CONFIG = Config(Compatibility.BACKWARD)
+
+
+class _Index:
+    """The versions that have each value of some property."""
+
+    def __init__(self) -> None:
+        self._versions: dict[object, dict[Key, Version]] = {}
+
+    def get(self, value: object) -> list[Version]:
+        return list(self._versions.get(value, {}).values())
+
+    def add(self, value: object, version: Version) -> None:
+        self._versions.setdefault(value, {})[version.key] = version
+
+    def remove(self, value: object, version: Version) -> None:
+        versions = self._versions.get(value, {})
+        versions.pop(version.key, None)
+        if not versions:
+            self._versions.pop(value, None)
+
+
+class RegistryState:
+    """One thread applies records. `uses`, `definition` and `version` may be called from any thread.
+
+    Attributes:
+        subjects: The versions of each subject, including the soft-deleted ones.
+        configs: By subject, with the registry's own under None. So is `modes`.
+        claim: The latest claim, if any.
+        is_claimed: Whether FlyQ writes the topic: its last record is a claim that does not release it.
+        next_id: Above every id that the topic has mentioned.
+        stored_keys: The other encodings in which the topic has a key.
+        size: The total length of all versions' schemas.
+    """
+
+    def __init__(self) -> None:
+        self.subjects: dict[str, dict[int, Version]] = {}
+        self.configs: dict[str | None, Config] = {}
+        self.modes: dict[str | None, Mode] = {}
+        self.claim: Claim | None = None
+        self.is_claimed = False
+        self.next_id = 1
+        self.stored_keys: dict[Key, set[bytes]] = {}
+        self.version_count = self.size = 0
+        self._by_id, self._by_guid, self._by_identity, self._by_reference = _Index(), _Index(), _Index(), _Index()
+
+    def apply(self, records: Iterable[Record]) -> None:
+        """Apply the records of whole batches, in the order of the log."""
+        for key, value, stored_key in records:
+            self.is_claimed = isinstance(value, Claim) and not value.released
+            if stored_key is not None:
+                self.stored_keys.setdefault(key, set()).add(stored_key)
+            self._apply(key, value)
+
+    def _apply(self, key: Key, value: Any) -> None:
+        if key.keytype == r.SCHEMA:
+            self._replace(self.version(key.subject or "", key.version or 0), value)
+        elif key.keytype == r.CONFIG:
+            _set(self.configs, key.subject, value)
+        elif key.keytype == r.MODE:
+            _set(self.modes, key.subject, value and value.mode)
+        elif isinstance(value, Claim):
+            self.claim, self.next_id = value, max(self.next_id, value.next_id)
+        elif value is not None and key.keytype == r.DELETE_SUBJECT:
+            for version in self.versions(value.subject):
+                if version.version <= value.version:
+                    self._replace(version, replace(version, deleted=True))
+        elif key.keytype == r.CLEAR_SUBJECT and value is not None:
+            for version in self.versions(value.subject, deleted=True):
+                if version.deleted:
+                    self._replace(version, None)
+
+    def _replace(self, old: Version | None, new: Version | None) -> None:
+        """Add before removing, so that another thread never misses an id that stays."""
+        kept = []
+        if new is not None:
+            self.subjects.setdefault(new.subject, {})[new.version] = new
+            self.next_id = max(self.next_id, new.id + 1)
+            self.version_count, self.size = self.version_count + 1, self.size + len(new.schema)
+            kept = self._index_entries(new)
+            for index, value in kept:
+                index.add(value, new)
+        if old is not None:
+            self.version_count, self.size = self.version_count - 1, self.size - len(old.schema)
+            for index, value in self._index_entries(old):
+                if (index, value) not in kept:
+                    index.remove(value, old)
+            if new is None:
+                del self.subjects[old.subject][old.version]
+                _set(self.subjects, old.subject, self.subjects[old.subject] or None)
+
+    def _index_entries(self, version: Version) -> list[tuple[_Index, object]]:
+        entries: list[tuple[_Index, object]] = [(self._by_id, version.id), (self._by_guid, version.guid())]
+        if version.identity:
+            entries.append((self._by_identity, version.identity))
+        return entries + [(self._by_reference, reference.subject) for reference in version.references or ()]
+
+    # -- versions -----------------------------------------------------------------------------------------
+
+    def version(self, subject: str, number: int) -> Version | None:
+        """Return a version, even if it is soft-deleted."""
+        return self.subjects.get(subject, {}).get(number)
+
+    def versions(self, subject: str, *, deleted: bool = False) -> list[Version]:
+        """Return a subject's versions in order. `deleted` includes the soft-deleted ones."""
+        versions = self.subjects.get(subject, {})
+        return [versions[number] for number in sorted(versions) if deleted or not versions[number].deleted]
+
+    def uses(self, schema_id: int) -> list[Version]:
+        """Return the versions that have an id, including the soft-deleted ones."""
+        return self._by_id.get(schema_id)
+
+    def with_guid(self, guid: str) -> list[Version]:
+        """Like `uses`, for a GUID."""
+        return self._by_guid.get(guid)
+
+    def equal_to(self, wanted: Version) -> Version | None:
+        """Return a version of any subject that is known to have the same schema."""
+        for version in self._by_guid.get(wanted.guid()):
+            if version.content == wanted.content and not (version.metadata or version.rule_set):
+                return version
+        for version in self._by_identity.get(wanted.identity):
+            if version.schema_type is wanted.schema_type and version.references == wanted.references:
+                return version
+        return None
+
+    def referrers(self, subject: str, number: int | None = None) -> list[Version]:
+        """Return the versions that refer to a version, or to any of the subject, including the soft-deleted ones."""
+        return [
+            version
+            for version in self._by_reference.get(subject)
+            if number is None or any((it.subject, it.version) == (subject, number) for it in version.references or ())
+        ]
+
+    # -- schemas ------------------------------------------------------------------------------------------
+
+    def definition(self, schema_id: int) -> Definition | None:
+        """Return the schema with an id, or None. Raises `InvalidSchema` if one of its references is missing."""
+        uses = self.uses(schema_id)
+        return self.resolve(*uses[-1].content) if uses else None
+
+    def resolve(self, schema_type: SchemaType, text: str, references: Iterable[Reference]) -> Definition:
+        """Return a schema with those that it refers to. Raises `InvalidSchema`."""
+        imports: dict[str, str] = {}
+        self._add_imports(schema_type, references, imports, 1)
+        return Definition(schema_type, text, tuple(imports.items()))
+
+    def _add_imports(
+        self, schema_type: SchemaType, references: Iterable[Reference], imports: dict[str, str], depth: int
+    ) -> None:
+        for reference in references:
+            if reference.name in imports:
+                continue
+            target = self.version(reference.subject, reference.version)
+            label = f"the reference {reference.name!r} to version {reference.version} of {reference.subject!r}"
+            if target is None:
+                raise InvalidSchema(f"{label} names no registered schema")
+            if target.schema_type is not schema_type:
+                raise InvalidSchema(f"{label} names a schema of type {target.schema_type}, not {schema_type}")
+            if depth > MAX_REFERENCE_DEPTH:
+                raise InvalidSchema(f"references are nested more than {MAX_REFERENCE_DEPTH} deep")
+            self._add_imports(schema_type, target.references or (), imports, depth + 1)
+            imports[reference.name] = target.schema
+            if len(imports) > MAX_SCHEMA_IMPORTS:
+                raise InvalidSchema(f"a schema can refer to at most {MAX_SCHEMA_IMPORTS} others, directly or not")
+
+    # -- settings -----------------------------------------------------------------------------------------
+
+    def config(self, subject: str | None) -> Config:
+        """Return the settings in effect."""
+        chain = [self.configs.get(subject, Config()), self.configs.get(None, Config()), DEFAULT_CONFIG]
+        level = next(config.compatibility_level for config in chain if config.compatibility_level)
+        return Config(level, next((config.normalize for config in chain if config.normalize is not None), None))
+
+    def mode(self, subject: str | None) -> Mode:
+        """Return the mode in effect."""
+        overall = self.modes.get(None, Mode.READWRITE)
+        return overall if overall is Mode.READONLY_OVERRIDE else self.modes.get(subject, overall)
+
+
+def _set(mapping: dict[Any, Any], key: object, value: object) -> None:
+    if value is None:
+        mapping.pop(key, None)
+    else:
+        mapping[key] = value
