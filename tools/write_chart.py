@@ -143,7 +143,9 @@ def jobs() -> dict[str, Schema]:
         users=named(password_file=TEXT, password_env=TEXT, password_overlap=TEXT),
         acls=array(acl),
         quotas=mapping(mapping(SCALAR)),
+        schemas=mapping(record(file=TEXT, schema=TEXT, type=TEXT, compatibility=TEXT, references={"type": "object"})),
     )
+    prunable = [name for name in content["properties"] if name != "schemas"]
     job = EXTRAS | dict.fromkeys(("labels", "annotations", "podLabels", "podAnnotations"), mapping(TEXT))
     return {
         "backup": section(
@@ -155,7 +157,7 @@ def jobs() -> dict[str, Schema]:
         ),
         "apply": section(
             job | {"pruneUnmanaged": BOOLEAN},
-            content=content, file=TEXT, prune=array(choice(*content["properties"])), secrets=array(NAME),
+            content=content, file=TEXT, prune=array(choice(*prunable)), secrets=array(NAME),
             resources=RESOURCES,
         ),
     }  # fmt: skip

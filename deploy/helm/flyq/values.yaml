@@ -114,8 +114,9 @@ backup:
 
 # A Job that runs `flyq admin apply` after every install and upgrade, if `content` or `file` is set.
 apply:
-  # The file's sections as YAML: defaults, topics, users, acls and quotas. Helm can drop a key that has no value, so
-  # write topics and users as lists if you prune them: topics: [{name: audit}, {name: orders, partitions: 6}]
+  # The file's sections as YAML: defaults, topics, schemas, users, acls and quotas. Helm can drop a key that has no
+  # value, so write topics and users as lists if you prune them:
+  # topics: [{name: audit}, {name: orders, partitions: 6}]
   content: {}
   # Alternatively, the text of a file: --set-file apply.file=cluster.toml
   file: ""

@@ -55,11 +55,13 @@ class JsonSchema(ParsedSchema):
     @cached_property
     def _canonical(self) -> jsonschema_rs.CanonicalSchema:
         # Not every draft requires a validator to check `format`, but applications parse the value by it.
-
         canonicalize: Any = partial(jsonschema_rs.canonicalize, validate_formats=True, ignore_unknown_formats=True)
-        schema = canonicalize(self._document, retriever=self._retrieve, base_uri=_BASE_URI)
-        # The library does not compare two versions of a reference until they are part of their documents.
-        return canonicalize(schema.to_json_schema(), offline=True) if self._imports else schema
+        schema: jsonschema_rs.CanonicalSchema = canonicalize(
+            self._document, retriever=self._retrieve, base_uri=_BASE_URI
+        )
+        if self._imports:  # the library compares two versions of a reference only as parts of their documents
+            schema = canonicalize(schema.to_json_schema(), offline=True)
+        return schema
 
     def _retrieve(self, uri: str) -> Any:
         """Return the reference that a resolved `$ref` ends with. The library thus opens no file or URL."""

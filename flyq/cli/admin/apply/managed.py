@@ -71,7 +71,7 @@ def _identities(cluster: ClusterMetadata, user_times: Mapping[str, int]) -> Iter
 
 
 def _listed(desired: DesiredState) -> Iterator[Entry]:
-    for section in desired.sections:
+    for section in desired.sections - {"schemas"}:
         yield from ((section, name) for name in getattr(desired, section))
     for name, topic in desired.topics.items():
         yield from (("configs", (name, key)) for key in topic.configs)

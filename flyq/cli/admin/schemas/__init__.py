@@ -1,0 +1,1 @@
+"""`flyq admin schemas`, and what `flyq admin apply` shares with it."""
