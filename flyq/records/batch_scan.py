@@ -18,8 +18,11 @@ FLYQ_FORMAT: Final = 1 << MAGIC
 KAFKA_FORMAT: Final = 1 << MAGIC_KAFKA
 MISLABELED: Final = 1
 """A batch claims Kafka's format, but its body is not in it. The CRC does not cover the magic byte."""
+BLOCK_CHECKSUMS: Final = 2
+"""A batch in Kafka's format is an lz4 frame with independent blocks that have checksums."""
 
-_MAX_BATCH_BYTES, _MAX_OFFSET, _MISLABELED, _new_tuple = MAX_BATCH_BYTES, MAX_OFFSET, MISLABELED, tuple.__new__
+_MAX_BATCH_BYTES, _MAX_OFFSET, _new_tuple = MAX_BATCH_BYTES, MAX_OFFSET, tuple.__new__
+_MISLABELED, _BLOCK_CHECKSUMS = MISLABELED, BLOCK_CHECKSUMS
 _UNCOMPRESSED, _GZIP, _SNAPPY, _LZ4, _ZSTD = range(5)  # in Kafka's numbering
 
 
@@ -29,7 +32,7 @@ class Run(NamedTuple):
     Attributes:
         size: Their size in bytes.
         next_offset: The offset after the last batch. For an empty run, it is the expected offset, or else 0.
-        formats: The union of their flags `FLYQ_FORMAT`, `KAFKA_FORMAT` and `MISLABELED`.
+        formats: The union of their flags `FLYQ_FORMAT`, `KAFKA_FORMAT`, `MISLABELED` and `BLOCK_CHECKSUMS`.
         attributes: The union of their attribute bits.
         max_timestamp: Their largest timestamp, but at least -1.
     """
@@ -89,6 +92,12 @@ class BatchCursor:
             return self._three_bytes(0) != 0x1F8B08
         return not (self._has_frame(0, 0x04224D, 0x18) if self.codec == _LZ4 else self._has_frame(0, 0x28B52F, 0xFD))
 
+    def has_block_checksums(self) -> raw.Flag:
+        """See `BLOCK_CHECKSUMS`."""
+        if self.codec != _LZ4 or self.magic != 2 or self.body_size < 5:
+            return False
+        return self._has_frame(0, 0x04224D, 0x18) and self.data[self.at + 65] & 0x30 == 0x30
+
     def _three_bytes(self, at: raw.i64) -> raw.i64:
         """Return three bytes of the body as a number, or -1 if it is too short."""
         return raw.i32_at(self.data, self.at + 60 + at) & 0xFFFFFF if at + 3 <= self.body_size else -1
@@ -130,6 +139,7 @@ def scan_run(
         if check_crc and not batch.crc_matches():
             break
         formats |= 1 << batch.magic | (_MISLABELED if batch.is_mislabeled() else 0)
+        formats |= _BLOCK_CHECKSUMS if batch.has_block_checksums() else 0
         attributes |= batch.attributes
         max_timestamp = max(max_timestamp, raw.i64_at(batch.data, batch.at + 35))
         batches += 1
@@ -152,6 +162,23 @@ def count_batches(data: Buffer, limit: int) -> int:
 def formats_in(data: Buffer) -> int:
     """Return `Run.formats` for the verified batches in `data`."""
     return scan_run(data).formats
+
+
+def without_empty_batches(data: Buffer) -> Buffer:
+    """Return the verified batches in `data` that have records. The result is `data` itself if all of them do."""
+    batch: BatchCursor = BatchCursor(data)
+    pieces: list[Buffer] = []
+    copied: raw.i64 = 0
+    while batch.read():
+        if not batch.count:
+            if batch.at > copied:
+                pieces.append(batch.view[copied : batch.at])
+            copied = batch.at + batch.size
+        batch.at += batch.size
+    if not copied:
+        return data
+    pieces.append(batch.view[copied:])
+    return b"".join(pieces)
 
 
 def run_within(data: Buffer, max_bytes: int) -> Run:

@@ -2,6 +2,7 @@
 
 The exactly-once applications run on three FlyQ brokers instead, and must produce exact totals.
 So does `handover`, in which each client takes over a group from a member that uses the other protocol.
+In `stored-logs`, each client reads logs that only FlyQ has, and must get what FlyQ's own client gets.
 The imports start their own Kafka clusters, which FlyQ must equal afterwards.
 Exits with 1 for a difference that differences.toml does not list, and with 2 if a scenario cannot run.
 """
@@ -24,9 +25,10 @@ from tests.kafka_compat.handover import HANDOVER, check_handover
 from tests.kafka_compat.imports.check import IMPORTS, check_import
 from tests.kafka_compat.results import compare, load_differences, load_recording, save_recording
 from tests.kafka_compat.scenarios import SCENARIOS, ScenarioFailed, run_scenario
+from tests.kafka_compat.stored_logs import STORED_LOGS, check_stored_logs
 from tests.support.kafka.listener import kafka_broker
 
-NAMES = [*SCENARIOS, *APPLICATIONS, HANDOVER, *IMPORTS]
+NAMES = [*SCENARIOS, *APPLICATIONS, HANDOVER, STORED_LOGS, *IMPORTS]
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -49,6 +51,9 @@ async def check(name: str, options: argparse.Namespace, directory: Path) -> bool
         return True
     if name == HANDOVER:
         print(f"{name}: {await check_handover(directory / name)}", flush=True)
+        return True
+    if name == STORED_LOGS:
+        print(f"{name}: {await check_stored_logs(directory / name)}", flush=True)
         return True
     if name in IMPORTS:
         print(f"{name}: {await check_import(name, directory)}", flush=True)

@@ -22,6 +22,8 @@ from tests.kafka_compat.results import HERE, Results, parse_results
 TIMEOUT = 300
 QUIX_VERSION = "3.28.1"
 PYTHON_CLIENTS = ("confluent-kafka", "aiokafka", "kafka-python")
+GZIP_ONLY = ("kafka-python", "kafkajs")
+"""These readers need further packages for the other codecs."""
 RAW = ("data", "groups", "admin", "transactions", "share")
 
 
@@ -51,6 +53,10 @@ def go(program: str) -> list[str]:
     return [str(build("go", need_program("go", "golang-go"), "build", "-o", "bin/", "./...") / "bin" / program)]
 
 
+def kafka_go() -> list[str]:
+    return [str(build("kafka_go", need_program("go", "golang-go"), "build", "-o", "read", ".") / "read")]
+
+
 def node(script: str) -> list[str]:
     runtime, npm = need_program("node", "nodejs"), need_program("npm", "npm")
     return [runtime, str(build("node", npm, "install", "--ignore-scripts", "--no-audit") / script)]
@@ -68,15 +74,20 @@ def quix(module: str) -> list[str]:
 
 def readers() -> dict[str, list[str]]:
     in_python = {client: [*python("python.read"), client] for client in PYTHON_CLIENTS}
-    return in_python | {"java-client": java("Read"), "franz-go": go("read"), "kafkajs": node("read.mjs")}
+    in_go = {"franz-go": go("read"), "sarama": [*go("sarama"), "read"], "kafka-go": kafka_go()}
+    return in_python | in_go | {"java-client": java("Read"), "kafkajs": node("read.mjs")}
 
 
 def compacted() -> list[str]:
     return [*python("python.compacted"), json.dumps(readers())]
 
 
+def compressed() -> list[str]:
+    return [*python("python.compressed"), json.dumps(readers())]
+
+
 def transaction_readers() -> list[str]:
-    return [*python("python.transaction_readers"), json.dumps(readers() | {"sarama": [*go("sarama"), "read"]})]
+    return [*python("python.transaction_readers"), json.dumps(readers())]
 
 
 def python_transactions(client: str) -> list[str]:
@@ -105,6 +116,7 @@ SCENARIOS: dict[str, Callable[[], list[str]]] = {
     "java-share": partial(java, "Share"),
     "franz-go-share": partial(go, "share"),
     "compacted": compacted,
+    "compressed": compressed,
     "quotas": partial(python, "python.quotas"),
 }
 """Each function builds a scenario and returns its command, or raises `Unavailable`."""

@@ -28,6 +28,10 @@ from flyq.model.request import Reply
 from flyq.records.header import MAGIC_KAFKA
 
 _FIRST_SESSION_VERSION = 7
+_KAFKA_GO_VERSION = 10
+"""kafka-go fetches with this version and no session. After a response with only an empty batch, it continues at offset
+1 and delivers the partition again. Clients that wait for their position to reach the end use a session in this version,
+or another version."""
 _FIRST_RACK_VERSION = 11
 _FIRST_UUID_VERSION = 13
 _FIRST_HINT_VERSION = 16
@@ -79,7 +83,7 @@ def fetch(call: Call, reader: Reader) -> Result:
         max_wait_ms = min_bytes = 0
     request = m.KafkaFetchRequest(
         wanted, max_wait_ms, min_bytes, max_bytes if max_bytes > 0 else 1, False, _FORMATS, isolation_level == 0,
-        session_id, epoch, forget, rack, by_name,
+        session_id, epoch, forget, rack, by_name, version != _KAFKA_GO_VERSION or epoch != m.NO_SESSION,
     )  # fmt: skip
     try:
         result = call.execute(request)

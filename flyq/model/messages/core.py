@@ -400,10 +400,12 @@ class FetchRequest(Message):
 class KafkaFetchRequest(FetchRequest):
     """A fetch from the Kafka listener, which gets `__consumer_offsets` in Kafka's record format.
 
-    With `by_name`, the client identifies topics by name. This class is used only inside a broker, never on the wire.
+    With `by_name`, the client identifies topics by name. Without `takes_empty_batch`, it gets nothing instead of
+    only an empty batch. This class is used only inside a broker, never on the wire.
     """
 
     by_name: bool = False
+    takes_empty_batch: bool = True
 
 
 class FetchResult(PartitionResult):

@@ -62,6 +62,7 @@ def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
     """Return whether any of the whole batches in `data` has a known format that is not in `formats`.
 
     For a reader of Kafka's format alone, a mislabeled batch counts too, so that the conversion reports it.
+    So does a batch that `without_block_checksums` would change.
     """
     if MAGIC in formats and MAGIC_KAFKA in formats:
         return False

@@ -13,15 +13,17 @@ from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, FlyqError, UnsupportedCodec
 from flyq.model.ids import TopicPartition
-from flyq.records.batch_scan import MAX_OFFSET, MISLABELED, scan_run
+from flyq.records.batch_scan import BLOCK_CHECKSUMS, MAX_OFFSET, MISLABELED, scan_run, without_empty_batches
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.decoding.sequence import RecordSequence
+from flyq.records.formats.kafka_compression import decompress
 from flyq.records.header import HEADER_SIZE, BatchHeader, check_batch, computed_crc, iter_headers, parse_header
 from flyq.records.rewriting.conversion import Part, convert, convert_run, is_mislabeled
+from flyq.records.rewriting.lz4_checksums import without_block_checksums
 from tests.fuzz.target import CBOR, Target, exact
 from tests.fuzz.targets import compaction, index_blocks, kafka_records, records, request_parts
 from tests.fuzz.targets.records import batches, seal_batches
-from tests.support.kafka.batches import CODECS, kafka_batch, sample
+from tests.support.kafka.batches import CODECS, kafka_batch, lz4_batch_with_checksums, sample
 
 
 def consume(read_run: Callable[..., Any], data: memoryview, offset: int, limit: int, check_crcs: bool) -> list[Any]:
@@ -98,6 +100,9 @@ def expected_run(
             timestamp = max(timestamp, h.max_timestamp)
             if h.magic == 2 and h.record_count and not is_kafka_start(h, bytes(data[at + HEADER_SIZE : size])):
                 formats |= MISLABELED
+            if h.magic == 2 and h.attributes & 7 == 3:
+                start = bytes(data[at + HEADER_SIZE : size][:5]).ljust(5, b"\0")
+                formats |= BLOCK_CHECKSUMS * (start[:4] == b"\x04\x22\x4d\x18" and start[4] & 0x30 == 0x30)
     return size, next_offset, count, records, formats, attributes, timestamp
 
 
@@ -108,6 +113,9 @@ def compare_scans(data: bytes) -> None:
         assert scan_run(*arguments) == expected_run(*arguments)
     for options in ({}, {"max_batches": 2}, {"stop_at": 0xFFF0}):
         assert scan_run(exact(data), **options) == expected_run(data, **options)
+    run = data[: expected_run(data)[0]]
+    with_records = [run[at : at + header.size] for at, header in iter_headers(run) if header.record_count]
+    assert bytes(without_empty_batches(exact(run))) == b"".join(with_records)
 
 
 def compare_run_conversion(data: bytes, max_bytes: int = 700) -> int:
@@ -126,6 +134,21 @@ def compare_run_conversion(data: bytes, max_bytes: int = 700) -> int:
             assert len(run.data) <= max_bytes
             assert run[:3] == (parts[0].base_offset, parts[-1].next_offset, b"".join(part.data for part in parts))
     return min(sizes)
+
+
+def compare_lz4_frames(data: bytes) -> None:
+    """Removing block checksums changes no header field, and no records that could be read before."""
+    stored = data[: expected_run(data)[0]]
+    sent = bytes(without_block_checksums(exact(stored)))
+    for (at, before), (to, after) in zip(iter_headers(stored), iter_headers(sent), strict=True):
+        assert after._replace(batch_length=before.batch_length, crc=before.crc) == before
+        if after != before:
+            assert computed_crc(sent, to, after.size) == after.crc
+            try:
+                body = decompress(before.codec, stored[at + HEADER_SIZE : at + before.size])
+            except CorruptBatch:
+                continue
+            assert decompress(after.codec, sent[to + HEADER_SIZE : to + after.size]) == body
 
 
 def compare_batch_check(data: bytes) -> None:
@@ -155,6 +178,7 @@ TARGETS = (
     Target("checked_batch", compare_batch_check, [*batches(), _BATCH], seal=seal_batches),
     Target("sent_headers", round_trip_headers, [b"trace=1\nnull\n\xe9="]),
     Target("batch_run", compare_scans, [*batches(), _RUN, *(kafka_batch(sample(2), name) for name in CODECS)]),
+    Target("lz4_frames", compare_lz4_frames, [lz4_batch_with_checksums(sample(2), flag) for flag in (False, True)]),
     Target("converted_run", compare_run_conversion, [_MIXED_RUN, _RUN]),
     *request_parts.TARGETS,
     *index_blocks.TARGETS,

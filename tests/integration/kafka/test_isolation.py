@@ -168,7 +168,13 @@ async def test_a_restored_log_that_ends_in_holes(broker: Broker, tmp_path: Path)
         await back_up(client, tmp_path / "backup")
         await client.admin.delete_topics(["t"])
         await restore(client, tmp_path / "backup")
-    await assert_every_fetch_ends_with_a_record(broker, END)
+    gap = COMMITTED[-1][0] + 1
+    await assert_every_fetch_ends_with_a_record(broker, gap)
+    async with raw_client(broker.kafka_address) as raw:
+        for offset, version in product(range(gap, END), (4, 10, 11)):
+            records = (await fetch(raw, 1, offset, version=version)).records or b""
+            found = [(h.base_offset, h.next_offset, h.attributes, h.record_count) for _, h in iter_headers(records)]
+            assert found == ([] if version == 10 else [(END - 1, END, 0, 0)])  # kafka-go would return to offset 1
     arguments = broker.kafka_address, "read_committed", END, 1
     assert await asyncio.to_thread(confluent_read, *arguments) == COMMITTED
     assert await asyncio.to_thread(python_read, *arguments) == COMMITTED

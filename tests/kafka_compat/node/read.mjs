@@ -6,12 +6,11 @@ const kafka = new kafkajs.Kafka({ brokers: [address], logLevel: kafkajs.logLevel
 const readUncommitted = isolation === "read_uncommitted";
 const consumer = kafka.consumer({ groupId: `${topic}-kafkajs-${isolation}`, maxWaitTimeInMs: 100, readUncommitted });
 await consumer.subscribe({ topic, fromBeginning: true });
-const lines = [];
 await new Promise((resolve) => consumer.run({
   eachMessage: async ({ message: { offset, key, value } }) => {
-    lines.push(`${offset} ${key} ${value?.length ?? -1}\n`);
+    process.stdout.write(`${offset} ${key} ${value?.length ?? -1}\n`);
     if (`${key}` === "end") resolve();
   },
 }));
 await consumer.disconnect();
-process.stdout.write(lines.join(""), () => process.exit(0));
+process.stdout.write("", () => process.exit(0));

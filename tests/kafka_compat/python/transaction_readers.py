@@ -53,7 +53,7 @@ def main() -> None:
                 report(f"{client} {level}", "does not reach the end")
                 continue
             # Markers are written asynchronously, so the offsets of concurrent transactions vary.
-            keys = [line.split()[1] for line in output.splitlines()]
+            keys = [line.split()[1] for line in output.splitlines() if " marker " not in line]
             order = zlib.crc32(" ".join(keys).encode())
             report(f"{client} {level}", f"{len(keys)} records, {keys.count('aborted')} aborted, order {order}")
 

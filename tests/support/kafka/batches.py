@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from aiokafka.record.default_records import DefaultRecordBatch, _DefaultRecordBatchBuilderPy
+from cramjam import lz4
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import Buffer
@@ -27,6 +28,14 @@ def kafka_batch(records: Iterable[StoredRecord], codec: str = "none", **fields: 
     for record in records:
         builder.append(record.offset, record.timestamp, record.key, record.value, list(record.headers))
     return changed(builder.build(), **fields)
+
+
+def lz4_batch_with_checksums(records: Iterable[StoredRecord], content_checksum: bool = False, **fields: int) -> bytes:
+    """Build a batch with block checksums, as FlyQ 0.11.0 compressed it."""
+    plain = kafka_batch(records)
+    compressor = lz4.Compressor(level=1, content_checksum=content_checksum, block_linked=False)
+    compressor.compress(plain[HEADER_SIZE:])
+    return changed(plain, bytes(compressor.finish()), attributes=CODECS.index("lz4"), **fields)
 
 
 def changed(batch: Buffer, body: bytes | None = None, **fields: int) -> bytes:

@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq.records import batch_scan
-from flyq.records.batch_scan import MAX_OFFSET, MISLABELED, run_within, scan_run
+from flyq.records.batch_scan import BLOCK_CHECKSUMS, MAX_OFFSET, MISLABELED, run_within, scan_run
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.header import CODEC_MASK, CONTROL, TRANSACTIONAL, parse_header
+from flyq.records.header import CODEC_MASK, CONTROL, HEADER_SIZE, TRANSACTIONAL, parse_header
 from flyq.records.markers import marker_batch
 from flyq.records.rewriting.conversion import convert_run, is_mislabeled
 from tests.fuzz.targets.compiled import compare_run_conversion, expected_run
@@ -31,6 +31,7 @@ UNCOMPRESSED = [
 ]
 WRONG_MAGIC = [changed(batch, magic=2) for batch in NATIVE]
 ALL = UNCOMPRESSED + NATIVE + WRONG_MAGIC + [kafka_batch(sample(3), codec) for codec in CODECS]
+CHECKSUMMED = kafka_batch(sample(3), "lz4")
 FLAGS = st.sampled_from([0, CODEC_MASK, CONTROL, TRANSACTIONAL])
 
 
@@ -55,7 +56,9 @@ def test_a_run_summarizes_its_batches(batches, flags):
         headers[-1].next_offset,
         len(batches),
         sum(header.record_count for header in headers),
-        reduce(or_, (1 << header.magic for header in headers)) | MISLABELED * any(map(is_mislabeled, batches, headers)),
+        reduce(or_, (1 << header.magic for header in headers))
+        | MISLABELED * any(map(is_mislabeled, batches, headers))
+        | BLOCK_CHECKSUMS * any(batch[HEADER_SIZE:] == CHECKSUMMED[HEADER_SIZE:] for batch in batches),
         reduce(or_, (header.attributes for header in headers)),
         max(header.max_timestamp for header in headers),
     )

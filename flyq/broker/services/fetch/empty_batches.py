@@ -1,7 +1,7 @@
-"""Extends a read to the next record if the read found only empty batches.
+"""Extends a FlyQ client's read to the next record if the read found only empty batches.
 
-Compaction leaves empty batches behind, and so does hiding transaction markers and aborted records (T10). Some Kafka
-clients advance only by the records that they receive, and would fetch the same empty batches for ever.
+Compaction leaves empty batches behind, and so does hiding transaction markers and aborted records (T10). For Kafka
+clients, see `gaps.py`.
 """
 
 from __future__ import annotations
@@ -20,17 +20,16 @@ from flyq.model.limits import KIB
 from flyq.model.messages.core import NO_EPOCH
 from flyq.model.request import Peer
 from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
-from flyq.records.isolation.visibility import MAX_SPAN, control_batch
+from flyq.records.isolation.visibility import MAX_SPAN
 from flyq.records.rewriting.rewrite import emptied_batch
 from flyq.remote.cache import Download
 from flyq.replica.readable import ReadablePartition
 
 _SCAN_BYTES = 64 * KIB
 _MAX_SCANS = 64
-"""Limits the reads for a FlyQ client, whose request would otherwise time out in a large aborted transaction. A Kafka
-client needs no limit, because it gets a control record for aborted batches."""
+"""Limits the reads, because the request would otherwise time out in a large aborted transaction."""
 _MAX_UNMERGED_BATCHES = 4
-"""Empty batches beyond this count are merged, because librdkafka accepts only 512 bytes over `fetch.max.bytes`."""
+"""Empty batches beyond this count are merged, so that they take little of the response."""
 _NO_RECORDS = bytes(4)
 """A record count of zero. The count is the last field of a batch header."""
 
@@ -62,7 +61,7 @@ async def read_to_records(
                     plain_size = result.plain_size if isinstance(result, ConvertedRead) else 0
                     return ConvertedRead(b"".join((empty_bytes, result.data)), result.next_offset, plain_size)
                 _append(empty, header)
-            if (scans := scans + 1) > _MAX_SCANS and not reader.kafka:
+            if (scans := scans + 1) > _MAX_SCANS:
                 break
             await asyncio.sleep(0)
             result = await read(result.next_offset, _SCAN_BYTES)
@@ -87,15 +86,6 @@ async def _read(
             raise BrokerBusy("the disk is slow")
         result = await converter.pacer.run(partial(converter.finish, shared, partition, reader, offset, size, peer))
     return await await_read(result)
-
-
-def as_control_batch(empty: Read) -> Read:
-    """Replace the empty batches at the end of a log with a control batch, which every Kafka client moves past.
-
-    A restored partition usually ends in such batches, in place of its last transaction marker (T12).
-    """
-    *_, (_, last) = iter_headers(empty.data)
-    return ConvertedRead(control_batch(last._replace(producer_id=NO_PRODUCER, producer_epoch=-1)), empty.next_offset, 0)
 
 
 def _append(empty: list[BatchHeader], header: BatchHeader) -> None:

@@ -90,8 +90,10 @@ class FetchHandler:
         if max_bytes > (size_limit := self._context.response_size_limit()):
             max_bytes = size_limit
         committed_only = not message.read_uncommitted
-        is_kafka = type(message) is KafkaFetchRequest
-        reader = Reader(message.formats, committed_only, is_kafka)
+        if type(message) is KafkaFetchRequest:
+            reader = Reader(message.formats, committed_only, True, message.takes_empty_batch)
+        else:
+            reader = Reader(message.formats, committed_only)
         if message.session_id and message.session_epoch in (NO_SESSION, NEW_SESSION):
             self._sessions.close(request.peer, message.session_id)
         if message.uses_session:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from flyq.broker.services.fetch.empty_batches import as_control_batch, has_no_records, read_to_records
+from flyq.broker.services.fetch.empty_batches import has_no_records, read_to_records
+from flyq.broker.services.fetch.gaps import may_lack_records, note_gap
 from flyq.broker.services.fetch.limits import FetchLimits, partition_limit
 from flyq.broker.services.fetch.slots import Slot, SlotSet
 from flyq.broker.services.fetch.source import FetchSource
@@ -13,11 +14,12 @@ from flyq.broker.services.reads.converter import RESPONSE_BYTES, ConvertedRead
 from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.served_partitions import Read
+from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerShuttingDown, FlyqError
 from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.model.messages.core import NO_EPOCH
 from flyq.model.request import Peer
-from flyq.records.batch_scan import count_batches
+from flyq.records.batch_scan import count_batches, without_empty_batches
 from flyq.records.header import iter_headers
 from flyq.records.isolation.visibility import ABORTED_ENTRY_BYTES
 from flyq.remote.cache import Download
@@ -127,6 +129,8 @@ class ReadPass:
         partition = slot.partition
         converter = self._source.converter
         assert partition is not None  # otherwise the slot has an error
+        if slot.gap_end is not None and not slot.size and slot.has_new_leader():
+            slot.rewind()
         if self.total and not self._has_room(slot):
             return None
         if converter.pacer.exhausted and slot.unread_records() > 0:
@@ -188,8 +192,8 @@ class ReadPass:
         return True
 
     def _may_continue(self, slot: Slot) -> bool:
-        if slot.partition is None or slot.partition.leader_epoch != slot.read_in_epoch:
-            return False  # the log may have been truncated since the previous read
+        if slot.has_new_leader():
+            return False
         return not self._converted or (self._converted < RESPONSE_BYTES and not self._source.converter.is_busy)
 
     def _take_disk_read(self, slot: Slot, partition: ReadablePartition) -> asyncio.Future[Any] | None:
@@ -233,19 +237,34 @@ class ReadPass:
             return None
         if len(slot.data) and next(iter_headers(read.data))[1].base_offset < slot.next_offset:
             return None  # compaction has merged this batch with one that the slot already has
-        if not slot.size and has_no_records(read.data):
-            reader = self._set.reader
-            at_end = read.next_offset >= reader.end(partition)
-            if not at_end and not scanned:
-                scan = read_to_records(read, self._source, partition, reader, self._room(slot), self._peer)
-                return self._take(slot, partition, asyncio.create_task(scan), scanned=True)
-            if at_end and reader.kafka:
-                read = as_control_batch(read)
-        self._add(slot, read)
+        reader = self._set.reader
+        if reader.kafka:
+            self._add_for_kafka(slot, read)
+            return None
+        if not (slot.size or scanned) and has_no_records(read.data) and read.next_offset < reader.end(partition):
+            scan = read_to_records(read, self._source, partition, reader, self._room(slot), self._peer)
+            return self._take(slot, partition, asyncio.create_task(scan), scanned=True)
+        self._add(slot, read, read.data)
         return None
 
-    def _add(self, slot: Slot, read: Read) -> None:
-        size = len(read.data)
+    def _add_for_kafka(self, slot: Slot, read: Read) -> None:
+        """Add the batches that have records, and read on until the client is sure to advance. See `gaps.py`."""
+        if len(data := without_empty_batches(read.data)):
+            self._add(slot, read, data)
+        else:
+            slot.next_offset = read.next_offset
+        if slot.next_offset != read.next_offset or not may_lack_records(slot):
+            return
+        note_gap(slot, read.data)
+        if slot.unread_records() > 0:
+            if slot.data is data:  # other fetches may share it
+                slot.data = bytearray(data)
+            slot.idle = False
+            self._unread.append(slot)
+
+    def _add(self, slot: Slot, read: Read, data: Buffer) -> None:
+        """`data` has those batches of `read` that the client gets."""
+        size = len(data)
         limits = self._limits
         if (self.total or self._postponed) and not self._fits(slot, size):
             if self.total:
@@ -258,14 +277,14 @@ class ReadPass:
                 self._urgent = True
         if isinstance(read, ConvertedRead) and not self._count_conversion(slot, read.plain_size):
             return
-        aborted = self._set.reader.aborted_in(read.data)
+        aborted = self._set.reader.aborted_in(data)
         offset_count = read.next_offset - slot.next_offset
         if len(slot.data):
             assert isinstance(slot.data, bytearray)
-            slot.data += read.data
+            slot.data += data
             slot.aborted = [*slot.aborted, *aborted]
         else:
-            slot.data = read.data
+            slot.data = data
             slot.aborted = aborted
         slot.size += size
         slot.next_offset = read.next_offset
@@ -278,8 +297,8 @@ class ReadPass:
         elif offset_count >= MAX_READ_BATCHES and self._further_reads > 0 and self._was_capped(slot, read):
             self._further_reads -= 1 + self._source.converter.pacer.queued
             self._unread.insert(0, slot)
-            if slot.data is read.data:  # other fetches may share it
-                slot.data = bytearray(read.data)
+            if slot.data is data:  # other fetches may share it
+                slot.data = bytearray(data)
 
     def _was_capped(self, slot: Slot, read: Read) -> bool:
         assert slot.partition is not None

@@ -116,7 +116,7 @@ class FetchSession(SlotSet):
         return FetchResponse(included, self.id)
 
     def end_fetch(self) -> None:
-        self.fetch, self.has_downloads = None, False
+        self.fetch, self.has_downloads, self.has_gaps = None, False, False
         for slot in self.changed:
             slot.rewind()
             if slot.error is not None:

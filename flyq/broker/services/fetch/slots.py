@@ -15,6 +15,7 @@ from flyq.broker.services.reads.visible_reads import Reader
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.messages.core import FetchPartition, FetchResponse, FetchResult
+from flyq.records.header import BatchHeader
 from flyq.remote.cache import Download
 from flyq.replica.readable import ReadablePartition
 
@@ -50,8 +51,8 @@ class Slot:
     """One partition of a fetch or a fetch session: its offset, and what the current fetch has read."""
 
     __slots__ = (
-        "aborted", "checked", "data", "disk_read", "download", "error", "idle", "next_offset", "order", "owner",
-        "partition", "read_in_epoch", "reported", "served_to", "size", "wanted",
+        "aborted", "checked", "data", "disk_read", "download", "error", "gap_end", "idle", "next_offset", "order",
+        "owner", "partition", "read_in_epoch", "reported", "served_to", "size", "wanted",
     )  # fmt: skip
 
     def __init__(self, owner: SlotSet, wanted: FetchPartition, order: int = 0) -> None:
@@ -63,6 +64,8 @@ class Slot:
         """What the latest pass has read. A sleeping fetch drops it."""
         self.read_in_epoch = -1
         """The leader epoch in which the latest read began."""
+        self.gap_end: BatchHeader | None = None
+        """The last of the empty batches that a Kafka client's fetch has skipped."""
         self.aborted: Sequence[bytes] = ()
         """The aborted transactions to list with `data`."""
         self.size = 0
@@ -138,6 +141,10 @@ class Slot:
         """Return the number of offsets that the client may read and the fetch has not read."""
         return 0 if self.partition is None else self.owner.reader.end(self.partition) - self.next_offset
 
+    def has_new_leader(self) -> bool:
+        """Return whether the log may have been truncated since the latest read began."""
+        return self.partition is None or self.partition.leader_epoch != self.read_in_epoch
+
     def set_disk_read(self, read: DiskRead | None) -> None:
         """Replace the read whose end wakes the fetch."""
         if self.disk_read is not None:
@@ -177,6 +184,7 @@ class Slot:
         """Discard what was read."""
         self.next_offset = self.wanted.offset
         self.data = b""
+        self.gap_end = None
         self.aborted = ()
         self.size = 0
         self.idle = False
@@ -195,7 +203,7 @@ class Slot:
 class SlotSet:
     """The slots of a fetch without a session. `FetchSession` extends it."""
 
-    __slots__ = ("changed", "fetch", "has_downloads", "incremental", "location", "reader")
+    __slots__ = ("changed", "fetch", "has_downloads", "has_gaps", "incremental", "location", "reader")
 
     def __init__(self, reader: Reader, partitions: Iterable[FetchPartition] = ()) -> None:
         self.reader = reader
@@ -203,6 +211,8 @@ class SlotSet:
         self.fetch: RunningFetch | None = None
         self.has_downloads = False
         """Whether a slot of the current fetch has lacked a download."""
+        self.has_gaps = False
+        """Whether a slot of the current fetch has skipped empty batches."""
         self.incremental = False
         """Whether the latest request is an incremental fetch of a session."""
         self.changed: dict[Slot, None] = {}
@@ -274,7 +284,7 @@ class SlotSet:
     def end_fetch(self) -> None:
         """Release what the fetch held, whether or not it has responded."""
         self.fetch = None
-        self.has_downloads = False
+        self.has_downloads = self.has_gaps = False
         for slot in self.changed:
             if slot.partition is not None:
                 slot.partition.watchers.pop(slot, None)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from flyq.broker.services.fetch.gaps import report_gaps
 from flyq.broker.services.fetch.limits import FetchLimits
 from flyq.broker.services.fetch.read_pass import ReadPass
 from flyq.broker.services.fetch.scheduler import Deadlines, FetchScheduler
@@ -183,6 +184,8 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             self._respond()
 
     def _respond(self, share_as: Key | None = None) -> None:
+        if self._slots.has_gaps:
+            report_gaps(self._slots, self._limits.max_bytes)
         self._settle(self._source.reply(self._slots, share_as))
 
     def _settle(self, reply: Reply[FetchResponse]) -> None:

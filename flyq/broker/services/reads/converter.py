@@ -37,7 +37,7 @@ from flyq.model.limits import MIB
 from flyq.model.request import Peer
 from flyq.records.batch_scan import scan_run
 from flyq.records.decoding import budget
-from flyq.records.header import ALL_FORMATS, CODEC_MASK, BatchHeader, iter_headers, parse_header
+from flyq.records.header import ALL_FORMATS, CODEC_MASK, MAGIC, BatchHeader, iter_headers, parse_header
 from flyq.records.rewriting.conversion import (
     SMALL_BATCH_BYTES,
     Part,
@@ -46,6 +46,7 @@ from flyq.records.rewriting.conversion import (
     is_mislabeled,
     needs_conversion,
 )
+from flyq.records.rewriting.lz4_checksums import without_block_checksums
 from flyq.remote.cache import Download
 from flyq.replica.readable import ReadablePartition, RemoteRead, StoredRead
 from flyq.secondary.search import Query, SearchResult
@@ -217,6 +218,11 @@ class Converter:
     ) -> Read | asyncio.Future[Any]:
         if not needs_conversion(read.data, reader.formats):
             return read
+        # This is as cheap as a copy, so it needs no thread.
+        if MAGIC not in reader.formats and (plain := without_block_checksums(read.data)) is not read.data:
+            read = ConvertedRead(plain, read.next_offset, 0)
+            if not needs_conversion(plain, reader.formats):
+                return read
         work = partial(self._convert_forwards, partition.id, reader.formats, offset)
         if self._fits_inline(read.data):
             converted = budget.attempt(partial(work, read.data, max_bytes))
@@ -381,7 +387,7 @@ class Converter:
     ) -> Iterator[Part]:
         if header.magic == magic:
             error = "the body is not in the format that its header names" if is_mislabeled(batch, header) else ""
-            yield Part(header.base_offset, header.next_offset, batch, error)
+            yield Part(header.base_offset, header.next_offset, without_block_checksums(batch), error)
             return
         cursor = min(start, header.last_offset) if descending else max(start, header.base_offset)
         while header.base_offset <= cursor < header.next_offset:

@@ -36,6 +36,8 @@ class Reader(msgspec.Struct, frozen=True, gc=False):
     formats: tuple[int, ...] = ALL_FORMATS
     committed: bool = True
     kafka: bool = False
+    takes_empty_batch: bool = True
+    """See `KafkaFetchRequest`."""
 
     def end(self, partition: ReadablePartition) -> int:
         """Return the offset below which this client may read (T7)."""

@@ -1,5 +1,5 @@
 // Sarama 1.45, which does not advance past a response that holds only empty batches.
-// "read" is a reader for the `transaction-readers` scenario, and "write" a scenario with transactions.
+// "read" is a reader for other scenarios, and "write" a scenario with transactions.
 package main
 
 import (
@@ -67,6 +67,10 @@ func main() {
 		return
 	}
 	read(os.Args[3], os.Args[4] == "read_committed", func(record *sarama.ConsumerMessage) {
-		fmt.Println(record.Offset, string(record.Key), len(record.Value))
+		size := len(record.Value)
+		if record.Value == nil {
+			size = -1
+		}
+		fmt.Println(record.Offset, string(record.Key), size)
 	})
 }
