@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.cli.admin.apply.diff import Plan, make_plan
-from flyq.cli.admin.apply.file import SECTIONS, Mistakes, parse_state, state_document
+from flyq.cli.admin.apply.file import PRUNABLE_SECTIONS, Mistakes, parse_state, state_document
 from flyq.cli.admin.apply.managed import Managed
 from flyq.cli.admin.apply.totals import check_totals
 from flyq.model.errors import UsageError
@@ -132,8 +132,8 @@ def keys_of(cluster: ClusterMetadata) -> set[bytes]:
 def test_only_managed_entries_are_pruned() -> None:
     result = managed_plan(EMPTY, CLUSTER, set())
     assert result.changes == []
-    assert tuple(warning.partition(":")[0] for warning in result.warnings) == SECTIONS
-    assert managed_plan(EMPTY, CLUSTER, keys_of(CLUSTER)) == plan(EMPTY, *SECTIONS)
+    assert tuple(warning.partition(":")[0] for warning in result.warnings) == PRUNABLE_SECTIONS
+    assert managed_plan(EMPTY, CLUSTER, keys_of(CLUSTER)) == plan(EMPTY, *PRUNABLE_SECTIONS)
 
 
 def test_an_entry_that_was_replaced_is_not_managed() -> None:
