@@ -260,7 +260,7 @@ class Gateway:
         except FlyqError as error:
             if is_registry(request):
                 needs_login = isinstance(error, NotAuthorized) and session_of(request) is None
-                return registry_error(error, 401 if needs_login else status_of(error))
+                return registry_error(request, error, 401 if needs_login else status_of(error))
             return error_response(error) if self._authenticator is None else _auth_error_response(request, error)
         except web.HTTPNotFound:
             return _error_for(request, UnknownApi(f"path not found: {request.path[:200]}"), 404)
@@ -356,7 +356,7 @@ def _over_tls(
 
 
 def _error_for(request: web.Request, error: FlyqError, status: int) -> web.Response:
-    return registry_error(error, status) if is_registry(request) else error_response(error, status)
+    return registry_error(request, error, status) if is_registry(request) else error_response(error, status)
 
 
 def _auth_error_response(request: web.Request, error: FlyqError) -> web.Response:

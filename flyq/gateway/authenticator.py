@@ -1,16 +1,20 @@
-"""Authenticate HTTP requests by bearer token, login cookie or client certificate."""
+"""Authenticate HTTP requests by bearer token, login cookie or client certificate. The registry also takes Basic."""
 
 from __future__ import annotations
 
+import asyncio
+import base64
 from typing import cast
 
 from aiohttp import web
 
 from flyq.gateway.protocol import GatewayProtocol
+from flyq.gateway.registry import is_registry
 from flyq.gateway.upgrade import address_of, peer_of, session_of
 from flyq.model.errors import AuthenticationFailed, NotAuthorized
 from flyq.model.security import Session
 from flyq.security.authn.logins import Logins
+from flyq.security.authn.tokens import is_token
 
 COOKIE = "flyq_login"
 
@@ -43,6 +47,8 @@ class HttpAuthenticator:
         authorization = request.headers.get("Authorization")
         if authorization is not None:
             scheme, _, token = authorization.partition(" ")
+            if scheme.lower() == "basic" and is_registry(request):
+                return await self._by_basic(request, authorization)
             if scheme.lower() != "bearer":
                 alternative = ", or Bearer and an OAuth token" if self._logins.accepts_oauth else ""
                 raise AuthenticationFailed(f"the Authorization header must be Bearer flyq_ID_SECRET{alternative}")
@@ -52,3 +58,20 @@ class HttpAuthenticator:
         if session is not None or request.transport is None:
             return session
         return self._logins.by_certificate(address_of(request), request.transport.get_extra_info("peercert"))
+
+    async def _by_basic(self, request: web.Request, authorization: str) -> Session:
+        """The password may also be a token, which names its own user."""
+        try:
+            user, _, password = base64.b64decode(authorization[6:].strip(), validate=True).decode().partition(":")
+        except ValueError:
+            raise AuthenticationFailed("the Basic credentials are not USER:PASSWORD in UTF-8 and base64") from None
+        peer = peer_of(request)
+        if is_token(password):
+            return self._logins.by_token(peer.remote, password)
+        if not peer.is_confidential:
+            raise AuthenticationFailed("a password is accepted only over TLS or from a loopback address")
+        try:
+            return await self._logins.by_plain_password(peer, user, password)
+        except AuthenticationFailed:
+            await asyncio.sleep(peer.login_delay)
+            raise

@@ -22,7 +22,7 @@ def tracking_client(clients: ClientTable, request: web.Request, *, refused: bool
     An upgrade counts only if its login is `refused`. Otherwise the native connection enters the table itself.
     """
     route = _route_of(request)
-    if not route.startswith("/v1/") or (route == "/v1/binary" and not refused):
+    if not route.startswith(("/v1/", "/registry/")) or (route == "/v1/binary" and not refused):
         yield
         return
     peer, clock = peer_of(request), asyncio.get_running_loop().time

@@ -40,13 +40,14 @@ MAX_HEADER = MAX_TOKEN_LENGTH + KIB
 """The size limit of a header line. `Authorization` must hold an OAuth token."""
 MAX_HEADERS = 64
 MAX_REQUEST_BYTES = 64 * KIB
-"""The size limit of a request's head and body together. The body of a produce request is exempt."""
+"""The size limit of a request's head and body together. A body for `_LARGE_BODY_PATH` is exempt."""
 MAX_EARLY_BYTES = 64 * KIB
 """Early bytes are frames that a client sends before the 101 response. Reading pauses once this many are buffered."""
 
 _UPGRADE_PATH = "/v1/binary"
 _UPGRADE_START = f"GET {_UPGRADE_PATH} ".encode()
-_PRODUCE_PATH = re.compile(r"/v1/topics/[^/]+/records(\?|$)")
+_LARGE_BODY_PATH = re.compile(r"/v1/topics/[^/]+/records(\?|$)|/registry/")
+"""A POST to these paths has records or a schema, whose handler limits the body."""
 _HEAD_END = b"\r\n\r\n"
 _KAFKA_START = re.compile(rb"\0\0..\0[\x03\x11\x12]\0", re.DOTALL)
 """The size, API key and version of a Kafka client's first request: Metadata, SaslHandshake or ApiVersions."""
@@ -79,11 +80,11 @@ class GatewayProtocol(RequestHandler):
     __slots__ = (
         "_buffered",
         "_counts",
+        "_large_body",
         "_lost",
         "_open_transport",
         "_paced",
         "_previous_tail",
-        "_produce_body",
         "_registry",
         "_request_bytes",
         "_seen_requests",
@@ -141,8 +142,8 @@ class GatewayProtocol(RequestHandler):
         self._previous_tail = b""
         self._request_bytes = 0
         self._seen_requests = 0
-        self._produce_body: StreamReader | None = None
-        """The body of the latest produce request, until its response is sent."""
+        self._large_body: StreamReader | None = None
+        """The body of the latest request for `_LARGE_BODY_PATH`, until its response is sent."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         raw_transport = cast(asyncio.Transport, transport)
@@ -222,17 +223,17 @@ class GatewayProtocol(RequestHandler):
     ) -> tuple[web.StreamResponse, bool]:
         """Send a response.
 
-        The connection is then closed if an upgrade was refused or a produce body was not fully read, because the bytes
+        The connection is then closed if an upgrade was refused or a large body was not fully read, because the bytes
         that follow are not an HTTP request.
         """
-        unread = request.content is self._produce_body and not request.content.at_eof()
+        unread = request.content is self._large_body and not request.content.at_eof()
         if unread or request.path == _UPGRADE_PATH:
             resp.force_close()
         result = await super().finish_response(request, resp, start_time)
         if unread:
             await discard_body(request)
-        if request.content is self._produce_body:
-            self._produce_body = None
+        if request.content is self._large_body:
+            self._large_body = None
         return result
 
     def _check_start(self, data: bytes) -> None:
@@ -285,9 +286,9 @@ class GatewayProtocol(RequestHandler):
             self._pass_http(data[length:])
 
     def _pass_http(self, data: bytes) -> None:
-        """Pass data to aiohttp, and enforce `MAX_REQUEST_BYTES`. Flow control bounds the body of a produce request."""
+        """Pass data to aiohttp, and enforce `MAX_REQUEST_BYTES`. Flow control bounds a large body."""
         while self.transport is not None:
-            body = self._produce_body
+            body = self._large_body
             if body is not None and not body.is_eof():
                 self._feed(data)
                 return
@@ -300,9 +301,9 @@ class GatewayProtocol(RequestHandler):
             self._feed(allowed)
             if not data:
                 return
-            if self._produce_body is body:
+            if self._large_body is body:
                 self._counts.bad_requests += 1
-                # Send no error while a produce request is in flight: the client would mistake it for that response.
+                # Send no error while such a request is in flight: the client would mistake it for that response.
                 if body is None:
                     self._refuse(InvalidRequest(f"an HTTP request can have at most {MAX_REQUEST_BYTES} bytes"), 431)
                 self.force_close()
@@ -310,8 +311,8 @@ class GatewayProtocol(RequestHandler):
     def _feed(self, data: bytes) -> None:
         super().data_received(data)
         for message, body in self._messages:
-            if getattr(message, "method", "") == "POST" and _PRODUCE_PATH.match(getattr(message, "path", "")):
-                self._produce_body = body
+            if getattr(message, "method", "") == "POST" and _LARGE_BODY_PATH.match(getattr(message, "path", "")):
+                self._large_body = body
 
     def _buffer_early_bytes(self, data: bytes) -> None:
         self._buffered += data

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from aiohttp import web
 
 from flyq.gateway.client_tracking import record_error
+from flyq.gateway.registry import is_registry, registry_error
 from flyq.gateway.responses import error_response
 from flyq.gateway.upgrade import peer_of
 from flyq.model.errors import BrokerBusy
@@ -40,7 +41,8 @@ async def metered(
     if (wait := client_quota.wait(clock(), 0, rates)) > 0:
         seconds = math.ceil(wait)
         record_error(request, BrokerBusy)
-        rejection = error_response(BrokerBusy(f"quota exceeded; retry in {seconds} s"), 429)
+        error = BrokerBusy(f"quota exceeded; retry in {seconds} s")
+        rejection = registry_error(request, error, 429) if is_registry(request) else error_response(error, 429)
         rejection.headers["Retry-After"] = str(seconds)
         return rejection
     head_size = len(request.path_qs) + sum(len(name) + len(value) for name, value in request.raw_headers)

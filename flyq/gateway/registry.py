@@ -36,6 +36,7 @@ PREFIX = "/registry"
 CONTENT_TYPE = "application/vnd.schemaregistry.v1+json"
 _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff", "Content-Type": CONTENT_TYPE}
 _MAX_SETTING_BYTES = 4096
+_BASIC_CHALLENGE = 'Basic realm="FlyQ", charset="UTF-8"'
 _CODES = {InvalidSchema: Code.INVALID_SCHEMA, UsageError: 50101}
 
 _SUBJECT = "{subject:[^/]+}"
@@ -208,7 +209,7 @@ def is_registry(request: web.Request) -> bool:
     return request.path == PREFIX or request.path.startswith(PREFIX + "/")
 
 
-def registry_error(error: FlyqError, status: int) -> web.Response:
+def registry_error(request: web.Request, error: FlyqError, status: int) -> web.Response:
     """Return an error in the registry's format. `status` applies unless the error has a number of its own."""
     code = error.details.get(DETAIL) or _CODES.get(type(error))
     if code is None:
@@ -216,5 +217,6 @@ def registry_error(error: FlyqError, status: int) -> web.Response:
         code = status * 100 + 1 if status in (401, 403, 500, 503) else status
     response = _response(msgspec.json.encode({"error_code": code, "message": error.message}), int(str(int(code))[:3]))
     if status == 401:
-        response.headers["WWW-Authenticate"] = 'Basic realm="FlyQ", charset="UTF-8"'
+        # A browser would cover the dashboard with a password dialog.
+        response.headers["WWW-Authenticate"] = "Bearer" if "Sec-Fetch-Site" in request.headers else _BASIC_CHALLENGE
     return response

@@ -28,7 +28,7 @@ from flyq.kafka_import.steps import for_topics, write_offsets
 from flyq.model.errors import FlyqError, InvalidConfig, MetadataConflict, NotAuthorized, OffsetConflict, UnknownTopic
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.core import NewTopic
-from flyq.model.names import is_internal
+from flyq.model.names import SCHEMAS_TOPIC, is_internal
 from flyq.model.tiered_config import check_overrides
 from flyq.model.topic_config import is_import_marker
 
@@ -229,6 +229,11 @@ class ImportRun:
         warn = self.report.warn
         if any(topic.topic_id == NO_UUID for topic in self._source.topics.values()):
             warn("Kafka reports no topic ids, so a topic that is recreated during the import can go unnoticed")
+        is_imported = any(t.name == SCHEMAS_TOPIC and is_import_marker(t.restored_from) for t in cluster.topics)
+        if SCHEMAS_TOPIC in self._source.topics and SCHEMAS_TOPIC not in self._names and not is_imported:
+            warn(
+                f"{SCHEMAS_TOPIC} is not selected, so the schema ids in imported records will be unknown or wrong here"
+            )
         for other in cluster.topics:
             if other.incomplete and is_import_marker(other.restored_from) and other.name not in self._names:
                 warn(f"{other.name} stays closed: an import created it, but it is not selected or no longer in Kafka")

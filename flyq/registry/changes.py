@@ -12,6 +12,7 @@ from flyq.registry import records as r
 from flyq.registry.errors import Code
 from flyq.registry.queries import require_version, require_versions
 from flyq.registry.records import Config, DeletedSubject, Key, Mode, ModeValue, Record, Version
+from flyq.registry.restoring import RestoredSchema, restore
 from flyq.registry.state import RegistryState
 from flyq.registry.submission import check_subject, decode_body
 from flyq.schema.definition import Compatibility
@@ -39,12 +40,17 @@ def check_writable(state: RegistryState, subject: str | None) -> None:
 
 def requested_owner(request: AlterSchemasRequest) -> Owner:
     """Decode the body of `SET_OWNER`. Raises `RegistryRefused`."""
-    if request.subject is not None:  # its permission would replace the cluster's
-        raise Code.INVALID_CONFIG.error("a subject has no owner")
+    _check_whole_registry(request)
     return decode_body(request.setting.encode(), _OwnerBody, Code.INVALID_CONFIG).owner
 
 
-def alter(state: RegistryState, request: AlterSchemasRequest) -> Change:
+def _check_whole_registry(request: AlterSchemasRequest) -> None:
+    """With a subject, the request was authorized only for that subject's topic."""
+    if request.subject is not None:
+        raise Code.NOT_PERMITTED.error(f"'{request.alteration}' applies to the whole registry, not to a subject")
+
+
+def alter(state: RegistryState, request: AlterSchemasRequest, payload: bytes) -> Change:
     """Decide any alteration but `SET_OWNER`. Raises `NotRegistered` or `RegistryRefused`."""
     subject, alteration, body = request.subject, request.alteration, request.setting.encode()
     if alteration is Alteration.SET_MODE:
@@ -54,6 +60,9 @@ def alter(state: RegistryState, request: AlterSchemasRequest) -> Change:
             raise Code.NO_SUBJECT.error(f"Subject '{subject}' not found.")
         return Change([Record(Key(r.MODE, subject), None)], {"mode": state.mode(subject)})
     check_writable(state, subject)
+    if alteration is Alteration.RESTORE:
+        _check_whole_registry(request)
+        return Change(restore(state, decode_body(payload, RestoredSchema, Code.INVALID_SCHEMA)), {})
     if alteration is Alteration.SET_CONFIG:
         return _set_config(state, subject, body)
     if alteration is Alteration.DELETE_CONFIG:

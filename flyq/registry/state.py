@@ -29,6 +29,9 @@ class _Index:
     def add(self, value: object, version: Version) -> None:
         self._versions.setdefault(value, {})[version.key] = version
 
+    def values(self) -> list[Any]:
+        return list(self._versions)
+
     def remove(self, value: object, version: Version) -> None:
         versions = self._versions.get(value, {})
         versions.pop(version.key, None)
@@ -121,6 +124,10 @@ class RegistryState:
         """Return a subject's versions in order. `deleted` includes the soft-deleted ones."""
         versions = self.subjects.get(subject, {})
         return [versions[number] for number in sorted(versions) if deleted or not versions[number].deleted]
+
+    def ids(self) -> list[int]:
+        """Return all ids that some version has."""
+        return self._by_id.values()
 
     def uses(self, schema_id: int) -> list[Version]:
         """Return the versions that have an id, including the soft-deleted ones."""

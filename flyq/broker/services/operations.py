@@ -137,6 +137,10 @@ def _bind(handler: Callable[[*Ts, ServiceRequest[Q]], ServiceResult[R]], *depend
     return partial(handler, *dependencies)  # type: ignore[call-arg]  # mypy cannot bind variadic parameters
 
 
+def _topic_admin(d: Dependencies) -> topics.TopicHandlers:
+    return topics.TopicHandlers(d.cluster, d.logs.partitions, d.logs.isolation, d.registry.check_topic_change)
+
+
 def _transaction_admin(d: Dependencies) -> TransactionAdminHandlers:
     return TransactionAdminHandlers(d.cluster, d.transactional, d.authorizer, d.transactions.activity)
 
@@ -223,17 +227,17 @@ _DECLARED = (
     ),
     ServiceOperation(
         "create_topics", m.CreateTopicsRequest, m.TopicsResponse,
-        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions, d.logs.isolation).create,
+        lambda d: _topic_admin(d).create,
         acl.CREATE_TOPICS, quotas.NEW_TOPICS, audit.TOPICS,
     ),
     ServiceOperation(
         "delete_topics", m.DeleteTopicsRequest, m.TopicsResponse,
-        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions, d.logs.isolation).delete,
+        lambda d: _topic_admin(d).delete,
         acl.DELETE_TOPICS, quotas.RATES, audit.TOPICS,
     ),
     ServiceOperation(
         "alter_topics", m.AlterTopicsRequest, m.TopicsResponse,
-        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions, d.logs.isolation).alter,
+        lambda d: _topic_admin(d).alter,
         acl.ALTER_TOPICS, quotas.ADDED_PARTITIONS, audit.TOPICS,
     ),
     # Logs
@@ -245,7 +249,7 @@ _DECLARED = (
     ),
     ServiceOperation(
         "delete_records", lm.DeleteRecordsRequest, lm.DeleteRecordsResponse,
-        lambda d: _bind(logs.delete_records, d.logs),
+        lambda d: _bind(logs.delete_records, d.logs, d.registry.check_topic_change),
         acl.per_partition(Operation.DELETE, lm.DeleteRecordsResult), quotas.RATES, audit.PARTITIONS, Routing.LEADER,
     ),
     ServiceOperation(

@@ -22,14 +22,16 @@ from flyq.model.errors import (
     NotAvailable,
     NotReady,
     OutcomeUnknown,
+    RequestTimedOut,
     UnknownTopic,
+    error_from_code,
 )
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
 from flyq.model.messages import backup as b
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
 from flyq.model.messages.cluster import BrokerDescription, DescribeClusterRequest
-from flyq.model.messages.core import PartitionResult
+from flyq.model.messages.core import MetadataRequest, PartitionResult
 from flyq.model.messages.offset import RemoveMembersRequest
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
@@ -158,6 +160,28 @@ class Remote:
     async def call(self, api: Api[Q, R], request: Q) -> tuple[R, memoryview]:
         """Send an idempotent request to any broker, with retries."""
         return await self._on_any_broker(lambda connection: self._request(connection, api, request))
+
+    async def send(self, api: Api[Q, R], request: Q, payload: bytes) -> None:
+        """Like `call`, with a payload."""
+
+        async def attempt(connection: Connection) -> None:
+            try:
+                async with asyncio.timeout(self._cluster.settings.request_timeout_ms / 1000):
+                    await self._progress.call(connection, api, request, [payload])
+            except TimeoutError:
+                raise RequestTimedOut(f"broker {connection.hello.broker_id} did not respond to {api.name}") from None
+
+        await self._on_any_broker(attempt)
+
+    async def topic_id(self, name: str) -> int | None:
+        """Return the id of a topic, or None if it does not exist."""
+        response, _ = await self.call(apis.METADATA, MetadataRequest([name]))
+        [topic] = response.topics
+        if topic.error in (UnknownTopic.code, NotAuthorized.code):
+            return None
+        if topic.error:
+            raise error_from_code(topic.error, topic.message)
+        return topic.topic_id
 
     async def _request(self, connection: Connection, api: Api[Q, R], request: Q) -> tuple[R, memoryview]:
         try:

@@ -68,12 +68,14 @@ class Alteration(StrEnum):
     SET_MODE = "set mode"
     DELETE_MODE = "delete mode"
     SET_OWNER = "set owner"
+    RESTORE = "restore a schema"
 
 
 class AlterSchemasRequest(Message):
     """Deletes a subject or a version, or changes a setting to the JSON in `setting`.
 
     Without `subject`, the setting is the whole registry's. `force` allows the mode `IMPORT` although there are schemas.
+    The payload of `RESTORE` is a schema from a backup, with its id.
     """
 
     alteration: Alteration

@@ -32,6 +32,7 @@ def test_dev_prints_usage_and_removes_its_directory(spawn: Spawn, flyq: Flyq, nu
     address = address_of(process)
     directory = Path(read_line(process.stdout).split(b",")[0].removeprefix(b"Data is stored in ").decode())
     assert directory.is_dir()
+    assert read_line(process.stdout).decode().strip() == f"Schema registry: http://{address}/registry"
     read_line(process.stdout)
     tries = [read_line(process.stdout).decode().strip() for _ in range(3)]
     assert tries == [

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from flyq.broker.groups.offsets_topic import name_of_id
@@ -168,8 +168,12 @@ def _position(after: list[Any] | None) -> tuple[str, int]:
     return after[0], after[1]
 
 
+DeletionCheck = Callable[[str, None], Awaitable[None]]
+"""May refuse a deletion in the named topic."""
+
+
 async def delete_records(
-    context: LogContext, request: ServiceRequest[DeleteRecordsRequest]
+    context: LogContext, check: DeletionCheck, request: ServiceRequest[DeleteRecordsRequest]
 ) -> Reply[DeleteRecordsResponse]:
     """Advance log start offsets, and respond once they are durable.
 
@@ -177,15 +181,18 @@ async def delete_records(
     """
     message = request.message
     deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-    results = [await _delete(context, deletion, deadline) for deletion in message.partitions]
+    results = [await _delete(context, check, deletion, deadline) for deletion in message.partitions]
     return Reply(DeleteRecordsResponse(results))
 
 
-async def _delete(context: LogContext, deletion: DeleteRecordsPartition, deadline: float) -> DeleteRecordsResult:
+async def _delete(
+    context: LogContext, check: DeletionCheck, deletion: DeleteRecordsPartition, deadline: float
+) -> DeleteRecordsResult:
     try:
         partition: ServedPartition = context.partitions.get(PartitionId(deletion.topic_id, deletion.partition))
         if is_internal(partition.topic):
             raise InternalTopic(f"topic {partition.topic} is internal; its records cannot be deleted")
+        await check(partition.topic, None)
         partition.check_restored()
         before = partition.high_watermark if deletion.before_offset < 0 else deletion.before_offset
         try:

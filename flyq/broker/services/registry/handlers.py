@@ -11,9 +11,10 @@ import msgspec
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.registry.follower import SchemaFollower
-from flyq.broker.services.registry.topic import WAIT_SECONDS
+from flyq.broker.services.registry.topic import RELEASE_ADVICE, WAIT_SECONDS, endangers_schemas, is_made_for_flyq
 from flyq.broker.services.registry.writer import SchemaWriter
-from flyq.model.errors import NotAvailable, NotRegistered
+from flyq.model.errors import InternalTopic, NotAvailable, NotRegistered
+from flyq.model.messages.core import TopicAlteration
 from flyq.model.messages.registry import (
     LATEST,
     AlterSchemasRequest,
@@ -22,8 +23,10 @@ from flyq.model.messages.registry import (
     RegisterSchemaRequest,
     SchemasResponse,
 )
+from flyq.model.names import SCHEMAS_TOPIC
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult
 from flyq.model.security import CLUSTER, Operation, ResourceKind
+from flyq.model.topic_config import RESTORE_INCOMPLETE
 from flyq.registry import queries
 from flyq.registry.checker import SchemaChecker
 from flyq.registry.errors import Code
@@ -54,6 +57,24 @@ class SchemaRegistry:
         await self.writer.stop()
         await self.follower.stop()
         await self._checker.stop()
+
+    async def check_topic_change(self, name: str, alteration: TopicAlteration | None) -> None:
+        """Raise `InternalTopic` if a client's change, which is a deletion if None, would damage FlyQ's registry."""
+        if name != SCHEMAS_TOPIC or not (alteration is None or endangers_schemas(alteration)):
+            return
+        try:
+            await self.follower.catch_up(_STALE_AFTER_SECONDS)
+        except NotAvailable:
+            topic = self.follower.topic()
+            if topic is None or RESTORE_INCOMPLETE in topic.configs:
+                return
+            if is_made_for_flyq(topic):
+                raise
+        if self.follower.state.is_claimed:
+            raise InternalTopic(
+                f"topic {name} holds the schemas of FlyQ's registry, and this would lose them or reuse their ids; if "
+                f"you mean to, first {RELEASE_ADVICE}"
+            )
 
     async def register(self, request: ServiceRequest[RegisterSchemaRequest]) -> Reply[SchemasResponse]:
         """Add a version to a subject."""

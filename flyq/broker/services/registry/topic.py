@@ -10,11 +10,13 @@ from flyq.broker.services.context import ClusterContext
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.image import TopicState
 from flyq.model.errors import FlyqError, NotAvailable, NotLeader, UnknownPartition, UnsupportedVersion
+from flyq.model.messages.core import TopicAlteration
 from flyq.model.names import SCHEMAS_TOPIC
 from flyq.replica.peers.calls import Method
 
 CONFIGS = {"cleanup.policy": "compact", "flush.policy": "group", "segment.bytes": str(2**24)}
 """The settings with which FlyQ creates the topic. No other registry knows `flush.policy`."""
+RELEASE_ADVICE = 'release the topic by sending {"owner": "external"} with PUT to /registry/owner'
 WAIT_SECONDS = 10.0
 """How long a request waits for a leader, which covers an election."""
 _PAUSE_SECONDS = 0.1
@@ -25,6 +27,13 @@ _T = TypeVar("_T")
 def is_made_for_flyq(topic: TopicState) -> bool:
     """Return whether FlyQ may write to the topic while it is empty. Otherwise an external registry is about to."""
     return "flush.policy" in topic.configs
+
+
+def endangers_schemas(alteration: TopicAlteration) -> bool:
+    """Return whether a change of the topic could lose schemas, or hide them from the registry."""
+    policies = ("cleanup.policy", "flush.policy")
+    is_changed = any(alteration.set_configs.get(key, CONFIGS[key]).strip() != CONFIGS[key] for key in policies)
+    return is_changed or "cleanup.policy" in alteration.remove_configs or alteration.partitions > 1
 
 
 def leader_of(topic: TopicState) -> int:

@@ -20,6 +20,7 @@ from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.registry.follower import SchemaFollower
 from flyq.broker.services.registry.topic import (
     CONFIGS,
+    RELEASE_ADVICE,
     WAIT_SECONDS,
     call_leader,
     is_made_for_flyq,
@@ -45,6 +46,7 @@ from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.messages.core import NewTopic
 from flyq.model.messages.registry import Alteration, AlterSchemasRequest, RegisterSchemaRequest
 from flyq.model.names import SCHEMAS_TOPIC
+from flyq.model.standby import is_standby
 from flyq.model.topic_config import RESTORED_FROM
 from flyq.records.checks.validation import check_produced
 from flyq.records.header import MAGIC
@@ -88,7 +90,7 @@ class SchemaWriter:
     async def change(self, request: Request, body: bytes) -> bytes:
         """Return the JSON response to a change. Raises its refusal, or `NotAvailable` if the outcome is unknown."""
         # A repeated deletion would fail, or delete another latest version.
-        is_repeatable = isinstance(request, RegisterSchemaRequest) or request.alteration.startswith("set")
+        is_repeatable = isinstance(request, RegisterSchemaRequest) or not request.alteration.startswith("delete")
         return await retrying(
             partial(self._send, request, body), WAIT_SECONDS, lambda error: is_repeatable or not may_be_written(error)
         )
@@ -112,6 +114,8 @@ class SchemaWriter:
         await self._follower.catch_up()
         if self._follower.topic() is None:
             await self._decide(RegistryState(), request, body, 1)
+            if any(is_standby(topic.configs) for topic in self._cluster.image().topics_by_id.values()):
+                raise Code.NOT_PERMITTED.error("this cluster is a standby, which gets its schemas from backups")
         async with self._creating:
             if self._follower.topic() is None:
                 deadline = asyncio.get_running_loop().time() + WAIT_SECONDS
@@ -143,8 +147,7 @@ class SchemaWriter:
             raise NotReady(f"this broker is still reading topic {SCHEMAS_TOPIC}; retry shortly")
         if follower.state.is_claimed:
             raise InternalTopic(
-                f"FlyQ's schema registry writes topic {SCHEMAS_TOPIC}; use its API, or hand the topic to an external "
-                'registry by sending {"owner": "external"} with PUT to /registry/owner'
+                f"FlyQ's schema registry writes topic {SCHEMAS_TOPIC}; use its API, or {RELEASE_ADVICE}"
             )
 
     async def handle_call(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
@@ -204,7 +207,7 @@ class SchemaWriter:
             return await registrar.register(next_id)
         if owner := _requested_owner(request):
             return Change([], {"owner": owner})
-        return changes.alter(state, request)
+        return changes.alter(state, request, body)
 
     def _check_usable(self, topic: TopicState, partition: ServedPartition, *, takes_over: bool) -> None:
         if not takes_over and not self.is_ours(topic):

@@ -41,6 +41,7 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic, Lineage, RecordBackupRequest
+from flyq.model.names import SCHEMAS_TOPIC
 from flyq.protocol import apis
 
 _MAX_CUTS = 20
@@ -352,18 +353,24 @@ class BackupRun:
         for _ in range(_MAX_CUTS):
             self._cut = self._remote.index
             self._skipped = {t.name: "its import or restore is incomplete" for t in metadata.topics if t.incomplete}
-            for topics in _compacted_and_other_topics(metadata):
+            for topics in _in_copy_order(metadata):
                 partitions = ((topic, number) for topic in topics for number in range(topic.partitions))
                 await for_each(partitions, lambda item: self._copy_in_turn(*item, workers), small=True)
                 if self._lowest_cut > self._cut:
                     break
             else:
-                return metadata
+                if not await self._has_new_registry(metadata):
+                    return metadata
             metadata = await self.validate()
         raise NotAvailable(
             f"{self._overtaken_by} was compacted or changed its leader during each of {_MAX_CUTS} attempts to copy "
             "whole transactions; increase its min.compaction.lag.ms, or try again"
         )
+
+    async def _has_new_registry(self, metadata: ClusterMetadata) -> bool:
+        """Whether `_schemas` was created during the copy, whose records may already use its schemas."""
+        known = next((topic.topic_id for topic in metadata.topics if topic.name == SCHEMAS_TOPIC), None)
+        return await self._remote.topic_id(SCHEMAS_TOPIC) not in (None, known)
 
     async def _copy_in_turn(self, topic: ExportedTopic, number: int, workers: Executor) -> None:
         """The turns limit memory. A small file is flushed or uploaded after its turn, so that those waits overlap."""
@@ -491,11 +498,15 @@ def _identity(topic: ExportedTopic) -> tuple[str, int, int]:
     return topic.name, topic.topic_id, topic.created_ms
 
 
-def _compacted_and_other_topics(metadata: ClusterMetadata) -> tuple[list[ExportedTopic], list[ExportedTopic]]:
-    """Split the topics. Compacted topics are copied first, so that compaction has less time to invalidate the cut."""
+def _in_copy_order(metadata: ClusterMetadata) -> tuple[list[ExportedTopic], ...]:
+    """Group the topics. Compacted topics are copied first, so that compaction has less time to invalidate the cut.
+
+    Schemas are copied last, because each is registered before the first record that uses it.
+    """
     default = (metadata.broker_configs | metadata.configs).get("cleanup.policy", "")
     compacted: list[ExportedTopic] = []
     other: list[ExportedTopic] = []
     for topic in metadata.topics:
-        (compacted if "compact" in topic.configs.get("cleanup.policy", default) else other).append(topic)
-    return compacted, other
+        if topic.name != SCHEMAS_TOPIC:
+            (compacted if "compact" in topic.configs.get("cleanup.policy", default) else other).append(topic)
+    return compacted, other, [topic for topic in metadata.topics if topic.name == SCHEMAS_TOPIC]

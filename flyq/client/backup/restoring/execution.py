@@ -14,6 +14,7 @@ from flyq.client.backup.remote import SMALL_BYTES, SMALL_CONCURRENCY, Remote, fo
 from flyq.client.backup.restoring.parked_jobs import restore_parked
 from flyq.client.backup.restoring.partition import PartitionRestore
 from flyq.client.backup.restoring.plan import RestorePlan, TopicPlan, topic_in_the_way
+from flyq.client.backup.restoring.schemas import restore_schemas
 from flyq.client.backup.restoring.set_aside import SetAside, kept_name
 from flyq.client.backup.restoring.survey import check_room_to_replace, is_unused
 from flyq.client.backup.restoring.waiting_members import renew_memberships
@@ -100,6 +101,7 @@ class RestoreRun:
     async def _run(self, on_progress: Callable[[int], None]) -> None:
         remote, additions = self._remote, self._plan.additions
         topics = [topic for topic in self._plan.pending if topic.new.name not in self.failures]
+        await restore_schemas(remote, self._plan.schemas)
         if additions.configs:
             # Freeze first, so that the new defaults cannot delete the records that are to be set aside.
             cluster = await remote.metadata()

@@ -18,13 +18,14 @@ from flyq.model.limits import MAX_HOLE_OFFSETS
 from flyq.model.messages.backup import ClusterMetadata, ExportedGroup, ExportedOffset, ExportedTopic
 from flyq.model.messages.core import NewTopic
 from flyq.model.messages.security import AclInfo
-from flyq.model.names import check_changeable, check_topic_name, group_text
+from flyq.model.names import SCHEMAS_TOPIC, check_changeable, check_topic_name, group_text
 from flyq.model.nearest import did_you_mean
 from flyq.model.queues.share_state import restored_state
 from flyq.model.remote_log import cluster_prefix
 from flyq.model.security import ResourceKind
 from flyq.model.standby import standby_marker
 from flyq.model.topic_config import FOREVER, FROZEN, broker_defaults, effective_values, parse_topic_config
+from flyq.registry.restoring import RestoredSchema
 
 _DEFAULT_REPLICATION_FACTOR = 3
 
@@ -38,6 +39,7 @@ class RestoreOptions(NamedTuple):
     records, and leaves the topics closed. `include_revoked` also restores what `AccessPlan` would withhold.
     `offset_gap` offsets stay unused after the records of each partition. `from_store` says that the manifest stands
     for a remote store. `allow_open_access` accepts a cluster that enforces no ACLs, although the original did.
+    `keeps_schemas` leaves `_schemas` out of a restore of all topics.
     """
 
     topics: Sequence[str] | None = None
@@ -51,6 +53,7 @@ class RestoreOptions(NamedTuple):
     offset_gap: int = 0
     allow_open_access: bool = False
     from_store: bool = False
+    keeps_schemas: bool = False
 
     def check(self) -> None:
         """Raise `UsageError` if the options contradict each other, or one is out of range."""
@@ -133,6 +136,9 @@ class RestorePlan:
         self.additions = ClusterMetadata(target.cluster_id, configs=self._cluster_configs())
         """Everything to add besides topics. Offsets still have the topic ids of the backup."""
         selected = set(manifest.partitions if options.topics is None else options.topics)
+        selected -= {SCHEMAS_TOPIC} if options.keeps_schemas else set()
+        self.schemas: list[RestoredSchema] = []
+        """What the cluster's registry lacks for the restored records."""
         self._check_renames(selected)
         self.topics = [self._topic(topic) for topic in self._source.topics if topic.name in selected]
         self.pending = [topic for topic in self.topics if not topic.complete]
@@ -199,6 +205,7 @@ class RestorePlan:
         replacing = self._manifest.partitions if self.replace else ()
         markers = dict(map(self._name_and_marker, replacing))
         staying = (t for t in self._target.topics if t.name not in markers or t.restored_from == markers[t.name])
+        staying = (t for t in staying if not (t.name == SCHEMAS_TOPIC and self._options.keeps_schemas))
         if any(topic.name not in self._unused and not topic.standby for topic in staying):
             missing = {}
         for key, value in self._source.configs.items():
@@ -243,6 +250,8 @@ class RestorePlan:
         if not self.replace:
             raise topic_in_the_way(existing, standby=self.standby)
         self._new_names.append((name, kept_name(existing)))
+        if name == SCHEMAS_TOPIC:
+            self.warnings.append("records whose schemas are not in the backup's registry will become unreadable")
         self.warnings.append(
             f"topic {name} exists and will be replaced; its records, if any, are kept in {kept_name(existing)}, "
             "without their group offsets"

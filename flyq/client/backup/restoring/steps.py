@@ -18,6 +18,7 @@ from flyq.client.backup.restoring.access_plan import describe_access
 from flyq.client.backup.restoring.execution import RestoreRun
 from flyq.client.backup.restoring.fallback import fallback_advice
 from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
+from flyq.client.backup.restoring.schemas import plan_schemas, select_schemas
 from flyq.client.backup.restoring.survey import is_started, plan_restore
 from flyq.client.cluster.cluster import Cluster
 from flyq.host.clock import SystemClock
@@ -128,6 +129,7 @@ class RestoreSteps:
             if plan is None or (problems and not plan.standby):
                 raise self._reporter.damaged(list(problems.values()), advice)
             plan.warnings[:0] = self._choice.warnings
+            await plan_schemas(remote, self._directory, self._choice.manifest, plan)
             job = RestoreRun(remote, self._directory, plan)
             for topic in plan.pending:
                 if found := [problems[file.name] for file in topic.all_missing_files if file.name in problems]:
@@ -144,12 +146,13 @@ class RestoreSteps:
         self, remote: Remote, cluster: ClusterMetadata
     ) -> tuple[RestorePlan | None, dict[str, str]]:
         manifest, options, _ = self._choice
+        options = await select_schemas(remote, cluster, manifest, options)
         if self._skip_precheck:
             return await plan_restore(remote, manifest, options, SystemClock().wall_ms()), {}
         verified: set[str] = set()
         if not options.standby and not any(is_started(topic, manifest) for topic in cluster.topics):
             # Every file is needed. Reading them can take hours, after which a plan would be outdated.
-            files = self._choice.files()
+            files = self._choice._replace(options=options).files()
             if problems := await self._problems(files):
                 return None, problems
             verified = {file.name for file in files}
