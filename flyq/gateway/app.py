@@ -219,11 +219,11 @@ class Gateway:
                 web.get("/healthz", self._healthz),
                 web.get("/metrics", self._read_metrics),
                 web.get("/v1/live", self.live.serve),
-                *Rest(http_handler(self._registry), self._clock.wall_ms).routes(),
+                *Rest(http_handler(self._registry), self._clock.wall_ms, self._can_describe_cluster).routes(),
                 *produce.routes(),
                 *RegistryApi(self._registry).routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
-                *session_routes(),
+                *session_routes(self._logins),
                 *Assets().routes(),
             ]
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from collections.abc import Callable
 
 from aiohttp import web
 
@@ -45,10 +46,14 @@ def http_handler(registry: ConnectionRegistry) -> Handler:
 
 
 class RequestDispatcher:
-    """A callable that executes a native request for an HTTP request. Errors of the handlers propagate."""
+    """A callable that executes a native request for an HTTP request. Errors of the handlers propagate.
 
-    def __init__(self, handler: Handler) -> None:
+    `can_describe_cluster` lets routes avoid requests that would be denied, because a denial is audited and counted.
+    """
+
+    def __init__(self, handler: Handler, can_describe_cluster: Callable[[web.Request], bool] = lambda _: True) -> None:
         self._handler = handler
+        self.can_describe_cluster = can_describe_cluster
 
     async def __call__(
         self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None

@@ -36,7 +36,8 @@ input, button { font: inherit; padding: .5rem; margin: .3rem 0 1rem }
 <h1>FlyQ</h1>
 <p role="alert">%s</p>
 """
-_FORM = """<form method="post" action="/login">
+# Without an `action`, the fragment of the URL is kept. It holds the page that the user wanted to open.
+_FORM = """<form method="post">
 <label>User <input name="user" autocomplete="username" autofocus></label>
 <label>Password, or token (leave User empty)
 <input name="password" type="password" autocomplete="current-password" required></label>

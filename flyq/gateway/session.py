@@ -1,6 +1,9 @@
-"""`/v1/session` says who is logged in, and `/logout` removes the login cookie."""
+"""`/v1/session` says who is logged in and what is hidden from them, and `/logout` removes the login cookie."""
 
 from __future__ import annotations
+
+from functools import partial
+from typing import Any
 
 from aiohttp import web
 
@@ -8,19 +11,23 @@ from flyq.gateway.authenticator import COOKIE
 from flyq.gateway.responses import json_response
 from flyq.gateway.upgrade import session_of
 from flyq.model.security import USER_PREFIX, Credential
+from flyq.security.authn.logins import Logins
 
 
-def session_routes() -> list[web.RouteDef]:
-    return [web.get("/v1/session", _describe), web.post("/logout", _log_out)]
+def session_routes(logins: Logins | None) -> list[web.RouteDef]:
+    return [web.get("/v1/session", partial(_describe, logins)), web.post("/logout", _log_out)]
 
 
-async def _describe(request: web.Request) -> web.Response:
+async def _describe(logins: Logins | None, request: web.Request) -> web.Response:
     session = session_of(request)
-    if session is None:
-        return json_response({"user": None, "credential": None, "can_log_out": False})
-    has_cookie = "Authorization" not in request.headers and session.credential is not Credential.CERTIFICATE
-    user = session.principal.removeprefix(USER_PREFIX)
-    return json_response({"user": user, "credential": session.credential, "can_log_out": has_cookie})
+    document: dict[str, Any] = {"user": None, "credential": None, "can_log_out": False}
+    if session is not None:
+        has_cookie = "Authorization" not in request.headers and session.credential is not Credential.CERTIFICATE
+        user = session.principal.removeprefix(USER_PREFIX)
+        document = {"user": user, "credential": session.credential, "can_log_out": has_cookie}
+    if logins is not None and (hidden := logins.hidden_kinds(session)):
+        document["hidden"] = hidden
+    return json_response(document)
 
 
 async def _log_out(request: web.Request) -> web.Response:

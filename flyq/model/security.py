@@ -165,10 +165,11 @@ class Acl(msgspec.Struct, frozen=True, order=True):
 
 
 class _IndexedAcls(NamedTuple):
-    """The ACLs that have one `principal` and one `resource_kind`, and the operations of those that allow."""
+    """The ACLs that have one `principal` and one `resource_kind`, and the operations that they allow and deny."""
 
     patterns: PatternIndex[Acl]
     allowed: frozenset[Operation]
+    denied: frozenset[Operation]
 
 
 _PRINCIPAL = attrgetter("principal")
@@ -245,6 +246,10 @@ class SecurityView(msgspec.Struct, frozen=True, dict=True):
         """Return the operations of the allow ACLs that apply to a principal and to some resource of this kind."""
         return {operation for indexed in self._applicable(principal, kind) for operation in indexed.allowed}
 
+    def operations_of_deny_rules(self, principal: str, kind: ResourceKind) -> set[Operation]:
+        """Like `operations_of_allow_rules`, for the deny ACLs."""
+        return {operation for indexed in self._applicable(principal, kind) for operation in indexed.denied}
+
     @cached_property
     def allows_anonymous(self) -> bool:
         """Whether any ACL allows something to unauthenticated clients."""
@@ -282,7 +287,11 @@ def _index_by_kind(acls: tuple[Acl, ...]) -> dict[ResourceKind, _IndexedAcls]:
     for acl in acls:
         by_kind.setdefault(acl.resource_kind, []).append(acl)
     return {
-        kind: _IndexedAcls(PatternIndex(rules), frozenset(rule.operation for rule in rules if rule.allow))
+        kind: _IndexedAcls(
+            PatternIndex(rules),
+            frozenset(rule.operation for rule in rules if rule.allow),
+            frozenset(rule.operation for rule in rules if not rule.allow),
+        )
         for kind, rules in by_kind.items()
     }
 

@@ -47,10 +47,12 @@ async def create_realm(keycloak: Keycloak, url: str) -> Realm:
 
 
 @contextlib.asynccontextmanager
-async def running_proxy(cluster: ProcessCluster, realm: Realm, port: int, directory: Path) -> AsyncIterator[None]:
-    values = guide.addresses(cluster) | {guide.ISSUER: realm.issuer, "https://flyq.example": _url(port)}
+async def running_proxy(
+    cluster: ProcessCluster, issuer: str, secret: str, port: int, directory: Path
+) -> AsyncIterator[None]:
+    values = guide.addresses(cluster) | {guide.ISSUER: issuer, "https://flyq.example": _url(port)}
     (directory / "oauth2-proxy.cfg").write_text(guide.example("upstreams", values))
-    (directory / "dashboard.secret").write_text(realm.secret)
+    (directory / "dashboard.secret").write_text(secret)
     (directory / "cookie.secret").write_text(secrets.token_hex(16))
     overrides = (f"--http-address=127.0.0.1:{port}", "--cookie-refresh=5s")
     command = [conda.program("oauth2-proxy"), "--config", "oauth2-proxy.cfg", *overrides]
@@ -65,9 +67,16 @@ def _url(port: int) -> str:
     return f"http://localhost:{port}"
 
 
+async def start_signing_in(browser: Browser, url: str) -> None:
+    """Open `url`, and press the button on the proxy's own page."""
+    await browser.open(url)
+    await browser.until("document.readyState == 'complete' && document.querySelector('[name=rd]')", TIMEOUT)
+    await browser.evaluate("document.querySelector('form button').click()")
+
+
 async def sign_in(browser: Browser, url: str, name: str, password: str) -> None:
     await browser.call("Network.clearBrowserCookies")
-    await browser.open(url)
+    await start_signing_in(browser, url)
     await browser.until("document.readyState == 'complete' && document.querySelector('#password')", TIMEOUT)
     for field, text in (("username", name), ("password", password)):
         await browser.evaluate(f"document.querySelector('#{field}').focus()")
@@ -98,7 +107,11 @@ async def check_dashboard(keycloak: Keycloak, directory: Path) -> str:
     port = next(port for port in free_ports(4) if port not in cluster.ports)
     realm = await create_realm(keycloak, _url(port))
     guide.add_to_brokers(cluster, guide.example("groups=on-call", {guide.ISSUER: realm.issuer}))
-    async with cluster, running_proxy(cluster, realm, port, directory), Browser(directory / "browser") as browser:
+    async with (
+        cluster,
+        running_proxy(cluster, realm.issuer, realm.secret, port, directory),
+        Browser(directory / "browser") as browser,
+    ):
         await guide.run_as_superuser(cluster, guide.example("create ops"), directory / "admin.log")
         await browser.set_viewport(1280, 900)
         await browser.call("Page.addScriptToEvaluateOnNewDocument", source=_COUNT_STREAMS)

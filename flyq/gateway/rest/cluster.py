@@ -18,7 +18,7 @@ from flyq.gateway.rest.transactions import RestTransactions
 from flyq.host.clock import stopwatch
 from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting, merge_waiting
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
@@ -76,7 +76,12 @@ class RestCluster:
         return json_response(message_to_dict(await self._cluster(request)))
 
     async def health(self, request: web.Request) -> web.Response:
-        """Report the problems of `flyq admin cluster health`. `?lag=1` adds groups, dead letters and transactions."""
+        """Report the problems of `flyq admin cluster health`. `?lag=1` adds groups, dead letters and transactions.
+
+        With `?partial=1`, a caller who may not describe the cluster gets the problems of its own resources.
+        """
+        if flag(request.query, "partial") and not self._dispatch.can_describe_cluster(request):
+            return await self._own_health(request)
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         with_lag = flag(request.query, "lag")
@@ -96,16 +101,11 @@ class RestCluster:
         problems += _broker_problems(cluster, responses)
         problems += _notices(responses, advisory=False) if with_lag else []
         states = {(state.topic, state.partition): state for described in unhealthy for state in described}
-        for (topic, partition), state in sorted(states.items()):
-            problems += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
-        problems += clock_problems + _group_problems(groups)
+        problems += _partition_problems(states) + clock_problems + _group_problems(groups)
         problems += [(f"group {group}", codes.RECORDS_MISSED, missed_notice(count)) for group, count in missed.items()]
         problems += [(f"topic {it.topic}", codes.DEAD_LETTERS, describe_waiting(it)) for it in letters if it.waiting]
         problems += _retention_problems(groups, letters) + overdue
-        problems = [problem for problem in problems if problem[1] not in codes.ONLY_NOTED]
-        reasons = [_reason(*problem) for problem in fair_share(problems, lambda problem: problem[1], MAX_REASONS)]
-        counts = Counter(code for _, code, _ in problems)
-        document = {"healthy": not problems, "reasons": reasons, "counts": dict(counts)}
+        document = _health_document(problems)
         if with_lag:
             document["lagging"] = _most_lagging(groups)
         information = []
@@ -116,7 +116,19 @@ class RestCluster:
         if information:
             document["notices"] = information
             document |= _left_out(notices=len(notices) - MAX_NOTICES)
-        return json_response(document | _left_out(reasons=len(problems) - len(reasons), offsets=offsets_left_out))
+        return json_response(document | _left_out(offsets=offsets_left_out))
+
+    async def _own_health(self, request: web.Request) -> web.Response:
+        ids = await self._dispatch.brokers(request)
+        unhealthy, lagging, overdue = await asyncio.gather(
+            asyncio.gather(*(self._unhealthy_partitions(request, broker) for broker in (None, *ids))),
+            self._groups.own_lagging(request),
+            self._transactions.problems(request),
+        )
+        states = {(state.topic, state.partition): state for described in unhealthy for state in described}
+        document = _health_document(_partition_problems(states) + _group_problems(lagging.rows) + overdue)
+        document |= {"healthy": None, "lagging": _most_lagging(lagging.rows)}
+        return json_response(document | _left_out(offsets=lagging.offsets_left_out))
 
     async def _describe_brokers(
         self, request: web.Request, ids: list[int], *, with_settings: bool
@@ -193,7 +205,11 @@ class RestCluster:
         message = h.DescribeHistoryRequest(**sections)
         if "last" in request.query:
             message.last_ms = 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS)
-        return await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
+        histories = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
+        denials = [response for response in histories.values() if isinstance(response, NotAuthorized)]
+        if denials and not _available(histories):
+            raise denials[0]
+        return histories
 
     async def history(self, request: web.Request) -> web.Response:
         """Report the last 15 minutes of samples from each broker that responds, or only the `?last=` seconds."""
@@ -224,6 +240,22 @@ class RestCluster:
 
 def _reason(subject: str, code: str, text: str) -> dict[str, str]:
     return {"what": subject, "code": code, "reason": text, "runbook": runbook(code)}
+
+
+def _health_document(found: list[tuple[str, str, str]]) -> dict[str, Any]:
+    problems = [problem for problem in found if problem[1] not in codes.ONLY_NOTED]
+    reasons = [_reason(*problem) for problem in fair_share(problems, lambda problem: problem[1], MAX_REASONS)]
+    counts = dict(Counter(code for _, code, _ in problems))
+    document = {"healthy": not problems, "reasons": reasons, "counts": counts}
+    return document | _left_out(reasons=len(problems) - len(reasons))
+
+
+def _partition_problems(states: dict[tuple[str, int], c.PartitionDescription]) -> list[tuple[str, str, str]]:
+    return [
+        (f"{topic}-{partition}", problem.kind, problem.reason)
+        for (topic, partition), state in sorted(states.items())
+        for problem in state.problems
+    ]
 
 
 def _available(histories: _Histories) -> dict[int, h.DescribeHistoryResponse]:

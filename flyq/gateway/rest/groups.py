@@ -6,6 +6,7 @@ Group ids are percent-encoded in paths.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeAlias
@@ -33,7 +34,7 @@ from flyq.model.messages import history as h
 from flyq.model.messages import offset as o
 from flyq.model.messages.share import MAX_LISTED_JOBS, PartitionJobs
 from flyq.model.names import group_text, member_text
-from flyq.model.reports.group_lag import queue_fields
+from flyq.model.reports.group_lag import is_lagging, queue_fields
 from flyq.model.reports.group_reports import GroupReports, retention_fields, uncommitted_partitions, unknown_field
 from flyq.model.reports.lag_rows import (
     LagTotal,
@@ -50,6 +51,9 @@ from flyq.records.job_labels import add_labels, label_request
 
 _LABEL_SECONDS = 2.0
 _MAX_CONCURRENT_LABEL_READS = 4
+_MAX_OWN_OFFSETS = 500
+_OWN_LAG_SECONDS = 2.0
+"""The limits on measuring a list's lag with the caller's permissions, which takes a fetch for each offset."""
 
 LagsByLeader: TypeAlias = Mapping[int, Sequence[h.GroupTrend]]
 """For each broker that has responded, the groups' lag in the partitions that it leads."""
@@ -118,12 +122,44 @@ class RestGroups:
         found, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
         groups = [_summary(listing) for listing in found.groups]
         if flag(request.query, "lag") and groups:
-            lags = await self._group_lags(request, [listing.group for listing in found.groups])
-            for row, listing in zip(groups, found.groups, strict=True):
-                row.update(lags.fields(listing))
+            for row, fields in zip(groups, await self._lag_fields(request, found.groups), strict=True):
+                row.update(fields)
         if message.active_first:
             return json_response({"groups": groups, "next_page": "", "more": found.more})
         return json_response({"groups": groups, "next_page": quote(found.groups[-1].group, "") if found.more else ""})
+
+    async def _lag_fields(self, request: web.Request, listings: list[o.GroupListing]) -> list[dict[str, Any]]:
+        if not self._dispatch.can_describe_cluster(request):
+            return await self._own_lag_fields(request, listings)
+        lags = await self._group_lags(request, [listing.group for listing in listings])
+        return [lags.fields(listing) for listing in listings]
+
+    async def _own_lag_fields(self, request: web.Request, listings: list[o.GroupListing]) -> list[dict[str, Any]]:
+        """Measure lag for a caller who may not get the leaders' reports. Beyond the limits, it is unknown."""
+        wanted, offsets_left = [], _MAX_OWN_OFFSETS
+        for listing in listings:
+            if (offsets := listing.partitions + listing.uncommitted) <= offsets_left:
+                wanted.append(listing.group)
+                offsets_left -= offsets
+        totals: dict[bytes, LagTotal] = {}
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_OWN_LAG_SECONDS):
+                names, reports = await self._topic_names(request), GroupReports(complete=False)
+                found, _ = await self._dispatch(request, apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(wanted))
+                for info in (info for info in found.groups if not info.error):
+                    rows = await self._partition_lags(request, info, _with_hidden(names, info), reports)
+                    totals[info.group] = LagTotal.of(rows)
+        return [_own_fields(listing, totals.get(listing.group)) for listing in listings]
+
+    async def own_lagging(self, request: web.Request) -> LaggingGroups:
+        """Like `lagging`, for a caller who may not describe the cluster. It covers one page of groups."""
+        page, _ = await self._dispatch(request, apis.LIST_GROUPS, o.ListGroupsRequest(active_first=True))
+        listings = [listing for listing in page.groups if listing.group != DEAD_LETTER_GROUP]
+        fields = await self._own_lag_fields(request, listings) if listings else []
+        rows = [_summary(listing) | lag for listing, lag in zip(listings, fields, strict=True)]
+        left_out = sum(row["partitions"] for row in rows if row["lag"] is None)
+        rows = sorted((it for it in rows if it["lag"]), key=lambda it: (-(it["lag_seconds"] or 0) // 60, -it["lag"]))
+        return LaggingGroups(rows, left_out, {}, (), {})
 
     async def lagging(self, request: web.Request) -> LaggingGroups:
         """Return the groups that have lag and that the caller may see, the furthest behind in time first."""
@@ -206,8 +242,7 @@ class RestGroups:
             raise error_from_code(info.error, info.message, info.details)
         names = await self._topic_names(request)
         of_leaders, trends, trend_ms, _, reports, _ = await self._group_lags(request, [group_id])
-        hidden = {entry.topic_id: "" for entry in info.offsets if entry.topic_id not in names}
-        rows = await self._partition_lags(request, info, names | hidden, reports)
+        rows = await self._partition_lags(request, info, _with_hidden(names, info), reports)
         offsets = [_partition(row, reports) for row in rows if row.entry is not None]
         uncommitted = [_partition(row, reports) for row in rows if row.entry is None and row.topic]
         total, reported = LagTotal.of(rows), of_leaders[group_id]
@@ -268,6 +303,8 @@ class RestGroups:
         Unless `only` is empty, other groups may be omitted. A trend is the list of a group's earlier lag values. The
         interval is in milliseconds.
         """
+        if not self._dispatch.can_describe_cluster(request):
+            return _GroupLags(defaultdict(LagTotal), {}, 0, 0, GroupReports(complete=False), {})
         message = h.DescribeHistoryRequest(
             samples=False, events=False, groups=True, only_groups=list(only), group_partitions=True
         )
@@ -301,6 +338,24 @@ class RestGroups:
         unreported = [] if reports.complete else [key for key in uncommitted_partitions(info) if names.get(key[0])]
         measured = counted_lags([info], await reader.log_ranges(unreported)) | await reader.read(offsets)
         return partition_lags(info, names, measured, reports, self._wall_ms())
+
+
+def _with_hidden(names: dict[int, str], info: o.GroupInfo) -> dict[int, str]:
+    """Add an empty name for each of the group's topics that is deleted, or that the caller may not see."""
+    return names | {entry.topic_id: "" for entry in info.offsets if entry.topic_id not in names}
+
+
+def _own_fields(listing: o.GroupListing, total: LagTotal | None) -> dict[str, Any]:
+    if total is None:
+        return {"lag": None, "lag_seconds": None, "late": False, "trend": []}
+    return {
+        **unknown_field(total.unknown_starts),
+        "lag": total.lag,
+        "lag_seconds": total.least_seconds,
+        "late": not listing.share and is_lagging(total.age.known),  # only leaders know since when a job is due
+        "trend": [],
+        **total.queue_fields(),
+    }
 
 
 def _summary(listing: o.GroupListing) -> dict[str, Any]:

@@ -9,7 +9,15 @@ from aiohttp import web
 
 from flyq.broker.monitoring.groups.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher
-from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, NotAvailable, OffsetOutOfRange, error_from_code
+from flyq.model.errors import (
+    CorruptBatch,
+    CorruptLog,
+    FlyqError,
+    NotAuthorized,
+    NotAvailable,
+    OffsetOutOfRange,
+    error_from_code,
+)
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 from flyq.model.reports.group_lag import LagSearch
@@ -49,7 +57,7 @@ class LagLookups:
         partition, search = key[:2], LagSearch(key[2])
         async with self._slots:
             error = await self._search(partition, search)
-            is_uncounted = isinstance(error, CorruptLog | CorruptBatch) and search.lag is None
+            is_uncounted = isinstance(error, CorruptLog | CorruptBatch | NotAuthorized) and search.lag is None
             if is_uncounted and (ranges := await self.log_ranges([partition])):
                 search.unreadable(*ranges[partition])
         if search.lag is None:

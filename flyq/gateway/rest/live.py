@@ -17,7 +17,7 @@ from aiohttp import web
 from yarl import URL
 
 from flyq.gateway.dispatcher import number
-from flyq.gateway.query import check_names
+from flyq.gateway.query import check_names, flag
 from flyq.gateway.quotas import metered
 from flyq.gateway.responses import error_response
 from flyq.gateway.upgrade import session_of
@@ -64,7 +64,10 @@ class LiveStreams:
         self._shared_responses: dict[Hashable, asyncio.Task[bytes]] = {}
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
-        """Stream up to 8 `?path=/v1/...` resources, polling at an interval of `?every=` seconds (default 1)."""
+        """Stream up to 8 `?path=/v1/...` resources, polling at an interval of `?every=` seconds (default 1).
+
+        With `?confirm=1`, a response that has not changed is confirmed by an event whose data is `null`.
+        """
         paths = [_check_path(path) for path in request.query.getall("path", [])]
         interval = number(request.query.get("every", "1"), "every", 1, 60)
         if not 1 <= len(paths) <= MAX_PATHS:
@@ -80,10 +83,14 @@ class LiveStreams:
 
     def _check_limits(self, session: Session | None) -> None:
         advice = "close some pages, poll the paths or use another broker"
-        if len(self.streams) >= MAX_STREAMS:
+        # A closed stream would end only at its next write, and each change of page leaves one.
+        for closed in (stream for stream in self.streams if not stream.is_connected):
+            closed.end()
+        streams = [stream for stream in self.streams if stream.is_connected]
+        if len(streams) >= MAX_STREAMS:
             raise BrokerBusy(f"{MAX_STREAMS} live streams are already open; {advice}")
         if session is not None:
-            people = [it.owner.subject for it in self.streams if it.owner and it.owner.principal == session.principal]
+            people = [it.owner.subject for it in streams if it.owner and it.owner.principal == session.principal]
             if people.count(session.subject) >= MAX_STREAMS_PER_USER or len(people) >= MAX_STREAMS_PER_SHARED_USER:
                 raise BrokerBusy(f"{session.principal} already has {len(people)} live streams open; {advice}")
 
@@ -120,6 +127,7 @@ class _Stream:
         self._request = request
         self._paths = paths
         self._poll_interval = interval
+        self._confirms = flag(request.query, "confirm")
         self._queued_responses: dict[int, bytes] = {}
         self._wake = asyncio.Event()
         self._ended = False
@@ -129,6 +137,11 @@ class _Stream:
     def queued_bytes(self) -> int:
         """The bytes of queued responses."""
         return sum(map(len, self._queued_responses.values()))
+
+    @property
+    def is_connected(self) -> bool:
+        transport = self._request.transport
+        return transport is not None and not transport.is_closing()
 
     def end(self) -> None:
         self._ended = True
@@ -173,6 +186,8 @@ class _Stream:
             if digest != last:
                 last = digest
                 self._put(path_index, body)
+            elif self._confirms and path_index not in self._queued_responses:
+                self._put(path_index, b"null")
             await asyncio.sleep(self._poll_interval)
 
     def _end_session(self, path_index: int, error: FlyqError) -> None:

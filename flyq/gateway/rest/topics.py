@@ -36,8 +36,10 @@ _INDEX_PAGE = 250
 class Rest:
     """The handlers of `/v1/...`."""
 
-    def __init__(self, handler: Handler, wall_ms: Callable[[], int]) -> None:
-        self._dispatcher = RequestDispatcher(handler)
+    def __init__(
+        self, handler: Handler, wall_ms: Callable[[], int], can_describe_cluster: Callable[[web.Request], bool]
+    ) -> None:
+        self._dispatcher = RequestDispatcher(handler, can_describe_cluster)
         self._parts = (
             RestCluster(self._dispatcher, wall_ms),
             RestDeadLetters(self._dispatcher, wall_ms),

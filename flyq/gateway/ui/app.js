@@ -1,118 +1,58 @@
 // Routing and the layout shared by all pages.
-import { h, visibleText, setChildren } from "./dom.js";
-import { plural } from "./format.js";
-import { Live, get } from "./live.js";
-import { sessionLine, showSession } from "./session.js";
-import { errorNotice, problemCount } from "./status.js";
+import { connectionState, showAge, showConnection, staleNotice } from "./connection.js";
+import { h, setChildren } from "./dom.js";
+import { TIME_ZONE } from "./format.js";
+import { Page } from "./page.js";
+// All pages are loaded at once, because a browser does not repeat an import that has failed while the broker was down.
+import activity from "./pages/activity.js";
+import brokers from "./pages/brokers.js";
+import clients from "./pages/clients.js";
+import compaction from "./pages/compaction.js";
+import deadLetters from "./pages/dead_letters.js";
+import group from "./pages/group.js";
+import groups from "./pages/groups.js";
+import letters from "./pages/letters.js";
+import manual from "./pages/manual.js";
+import messages from "./pages/messages.js";
+import overview from "./pages/overview.js";
+import partitions from "./pages/partitions.js";
+import topic from "./pages/topic.js";
+import topics from "./pages/topics.js";
+import transactions from "./pages/transactions.js";
+import { hidden, hiddenNote, sessionLine, showSession, watchSession } from "./session.js";
+import { problemCount } from "./status.js";
 
+/** `lists` has the kinds of resources that a page lists, and that ACLs may hide. `detail` is the page of one item. */
 const PAGES = [
-  ["", "Overview", "overview"],
-  ["brokers", "Brokers", "brokers"],
-  ["topics", "Topics", "topics"],
-  ["partitions", "Partition health", "partitions"],
-  ["messages", "Messages", "messages"],
-  ["groups", "Groups", "groups"],
-  ["clients", "Clients", "clients"],
-  ["dead-letters", "Dead letters", "dead_letters"],
-  ["transactions", "Transactions", "transactions"],
-  ["compaction", "Compaction", "compaction"],
-  ["activity", "Activity", "activity"],
-  ["manual", "Manual", "manual"],
+  { path: "", title: "Overview", show: overview, lists: ["cluster", "topic", "group", "transactional_id"] },
+  { path: "brokers", title: "Brokers", show: brokers, needsCluster: true },
+  { path: "topics", title: "Topics", show: topics, lists: ["topic"], detail: { show: topic, lists: ["group"] } },
+  { path: "partitions", title: "Partition health", show: partitions, lists: ["topic"] },
+  { path: "messages", title: "Messages", show: messages, lists: ["topic"], detail: { show: messages } },
+  { path: "groups", title: "Groups", show: groups, lists: ["group"], detail: { show: group } },
+  { path: "clients", title: "Clients", show: clients, needsCluster: true },
+  { path: "dead-letters", title: "Dead letters", show: deadLetters, needsCluster: true, detail: { show: letters } },
+  { path: "transactions", title: "Transactions", show: transactions, lists: ["transactional_id"] },
+  { path: "compaction", title: "Compaction", show: compaction, lists: ["topic"] },
+  { path: "activity", title: "Activity", show: activity, needsCluster: true },
+  { path: "manual", title: "Manual", show: manual },
 ];
-const DETAIL_PAGES = { topics: "topic", groups: "group", "dead-letters": "letters" };
 
 const main = document.getElementById("main");
 const problemBadge = h("span", { class: "count", hidden: true });
-const connectionState = h("span", { class: "state off" }, "Connecting");
-const hostLabel = h("div", { class: "who" });
-const offlineNotice = h("div", { hidden: true });
-let brokers = [];
-let offlineTimer = 0;
+const timeZoneNote = h("p", { class: "zone" }, `Times are in ${TIME_ZONE}.`);
 let page = null;
-let navigationId = 0;
 
-/** Show how the page is updated. If the broker stays unreachable, link to the dashboards of the other brokers. */
 function onConnectionChange(state) {
-  const on = state !== "Reconnecting";
-  connectionState.className = `state ${on ? "ok" : "warn"}`;
-  setChildren(connectionState, state);
+  showConnection(state);
   showSession();
-  clearTimeout(offlineTimer);
-  if (on) {
-    offlineNotice.hidden = true;
-    get("/v1/brokers").then((response) => { ({ brokers } = response); }, () => {});
-  } else offlineTimer = setTimeout(() => {
-    const others = brokers.filter((broker) => `${broker.host}:${broker.port}` !== location.host && broker.port);
-    setChildren(offlineNotice, h("p", { class: "notice bad", role: "alert" }, `The broker at ${location.host} is not responding. `, others.length ? ["Open the dashboard on ", others.map((broker, index) => [index ? " or " : "", h("a", { href: `${location.protocol}//${broker.host}:${broker.port}/ui/${location.hash}` }, `broker ${broker.broker_id}`)]), "."] : ""));
-    offlineNotice.hidden = false;
-  }, 1500);
+  showAge(page);
 }
 
-/** The current page: its route, its live stream, and the cleanup functions to run on navigation. */
-class Page {
-  constructor(path, query) {
-    this.path = path;
-    this.query = query;
-    this.cleanups = [];
-    this.live = new Live(onConnectionChange);
-    this.node = h("div");
-    this.errors = h("div");
-    this.failures = new Map();
-  }
-
-  /** Add the heading, subtitle and action buttons. `this.title` and `this.sub` can be updated later. */
-  head(title, { sub = "", back = null, actions = [] } = {}) {
-    document.title = `${visibleText(title)} · FlyQ`;
-    this.sub = h("p", { class: "sub" }, sub);
-    this.title = h("h1", {}, title);
-    this.node.append(h("div", { class: "head" }, h("div", { class: "words" }, back && h("a", { class: "crumb", href: back[0] }, `\u2190 ${back[1]}`), this.title, this.sub), actions), this.errors);
-  }
-
-  /** Call a handler whenever the response of its path changes: `{path: (response) => ...}`. */
-  follow(handlers, every = 1) {
-    const parts = Object.entries(handlers).map(([path, handler]) => [path, (response) => this.dispatch(path, response, handler)]);
-    for (const source of this.failures.keys()) if (typeof source === "string" && !(source in handlers)) this.setFailure(source, null);
-    parts.push(["/v1/cluster/health?lag=1", (response) => this.health(response, handlers["/v1/cluster/health"])]);
-    this.live.change(parts.filter(([path]) => path !== "/v1/cluster/health"), every);
-  }
-
-  dispatch(path, response, handler) {
-    if (response.error && !Array.isArray(response.error)) { this.setFailure(path, response.error.message); return; }
-    const missing = response.unavailable_brokers;
-    this.setFailure(path, missing && `This page may be incomplete, because ${plural(missing.length, "broker")} did not report. Broker ${missing[0].broker_id}: ${missing[0].reason}`);
-    handler(response);
-  }
-
-  /** Show or clear the error of a path or function. While there is any, no table says that it is empty. */
-  setFailure(source, message) {
-    if (message) this.failures.set(source, message); else this.failures.delete(source);
-    setChildren(this.errors, [...new Set(this.failures.values())].map(errorNotice));
-    this.node.classList.toggle("incomplete", this.failures.size > 0);
-  }
-
-  health(response, handler) {
-    const total = problemCount(response.counts);
-    problemBadge.hidden = !total;
-    setChildren(problemBadge, String(total), h("span", { class: "unseen" }, " problems need attention"));
-    // The overview, which has a handler, lists this problem itself. Other pages show the lag that the clock inflates.
-    const clock = handler ? null : response.reasons?.find((reason) => reason.code === "clock");
-    this.setFailure(this.health, clock && `The lag in seconds may be wrong because of ${clock.what}: ${clock.reason}`);
-    handler?.(response);
-  }
-
-  async run(work) {
-    try {
-      await work();
-      this.setFailure(work, null);
-    } catch (error) {
-      this.setFailure(work, error.message);
-    }
-  }
-
-  close() {
-    this.live.stop();
-    for (const cleanup of this.cleanups) cleanup();
-  }
+function onHealth(response) {
+  const total = problemCount(response.counts);
+  problemBadge.hidden = !total;
+  setChildren(problemBadge, String(total), h("span", { class: "unseen" }, " problems need attention"));
 }
 
 /** Decode a URL segment. A group ID may not be valid UTF-8; it then stays percent-encoded. */
@@ -123,25 +63,30 @@ function parseLocation() {
   return [path.split("/").filter(Boolean).map(decoded), new URLSearchParams(query)];
 }
 
-async function show() {
-  const thisNavigation = ++navigationId;
-  const [path, query] = parseLocation();
-  const route = PAGES.find(([name]) => name === (path[0] ?? "")) ?? PAGES[0];
-  const module = await import(`./pages/${path.length > 1 && DETAIL_PAGES[route[0]] ? DETAIL_PAGES[route[0]] : route[2]}.js`);
-  if (thisNavigation !== navigationId) return; // the user navigated away during loading
-  const navigated = Boolean(page);
-  page?.close();
-  page = new Page(path, query);
-  main.replaceChildren(offlineNotice, page.node);
+function markInNavigation(path) {
   for (const entry of document.querySelectorAll("#nav a")) {
-    if (entry.dataset.page !== route[0]) { entry.removeAttribute("aria-current"); continue; }
+    if (entry.dataset.page !== path) { entry.removeAttribute("aria-current"); continue; }
     entry.setAttribute("aria-current", "page");
     entry.parentNode.scrollLeft = entry.offsetLeft - entry.parentNode.clientWidth / 3;
   }
+}
+
+function show() {
+  const [path, query] = parseLocation();
+  const route = PAGES.find((entry) => entry.path === (path[0] ?? "")) ?? PAGES[0];
+  const view = (path.length > 1 && route.detail) || route;
+  const navigated = Boolean(page);
+  page?.close();
+  const current = page = new Page(path, query, { onConnectionChange, onHealth });
+  main.replaceChildren(staleNotice, page.node, timeZoneNote);
+  markInNavigation(route.path);
   scrollTo(0, 0);
   if (navigated) main.focus({ preventScroll: true });
-  const current = page;
-  await current.run(() => module.default(current));
+  setChildren(page.hiddenNote, hiddenNote(view.needsCluster ? ["cluster"] : view.lists ?? []));
+  if (view.needsCluster && hidden.has("cluster")) page.head(route.title); else page.run(() => view.show(current));
+  // A page without live data of its own still needs to notice that the broker has stopped responding.
+  if (!page.live.subscriptions.length) page.follow({}, 2);
+  showAge(page);
 }
 
 function themeSwitch() {
@@ -157,6 +102,7 @@ function themeSwitch() {
 }
 
 addEventListener("keydown", (event) => {
+  if (event.key === "Escape" && page?.onEscape) { event.preventDefault(); page.onEscape(); return; }
   const first = event.key === "ArrowDown" && event.target.closest("input[type=search]") && main.querySelector("tbody a, tbody button");
   if (first) { event.preventDefault(); first.focus(); return; }
   if (event.key !== "/" || event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, textarea")) return;
@@ -165,9 +111,9 @@ addEventListener("keydown", (event) => {
 });
 
 document.querySelector(".skip").addEventListener("click", (event) => { event.preventDefault(); main.focus(); });
-document.getElementById("nav").append(...PAGES.map(([path, title]) => h("a", { href: `#/${path}`, "data-page": path }, title, path === "" && problemBadge)));
-document.getElementById("foot").append(sessionLine, hostLabel, h("div", { class: "line" }, connectionState, themeSwitch()));
-setChildren(hostLabel, location.host);
-showSession();
+document.getElementById("nav").append(...PAGES.map(({ path, title }) => h("a", { href: `#/${path}`, "data-page": path }, title, path === "" && problemBadge)));
+document.getElementById("foot").append(sessionLine, h("div", { class: "who" }, location.host), h("div", { class: "line" }, connectionState, themeSwitch()));
+await watchSession();
 addEventListener("hashchange", show);
 show();
+setInterval(() => { if (!document.hidden) showAge(page); }, 500);

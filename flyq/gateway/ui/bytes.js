@@ -1,4 +1,5 @@
 // Decode keys and values for display as text, JSON, CBOR or hex.
+import { storedText } from "./dom.js";
 
 const encoder = new TextEncoder();
 const strictDecoder = new TextDecoder("utf-8", { fatal: true });
@@ -15,6 +16,14 @@ export function toBytes(value) {
 /** Decode UTF-8. Return null if the bytes are not valid UTF-8. */
 export function asText(bytes) {
   try { return strictDecoder.decode(bytes); } catch { return null; }
+}
+
+export const hexPairs = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
+
+/** If typed text could be how the page displays other bytes, return those in hex. Otherwise, return null. */
+export function displayedBytes(text) {
+  if (/^\p{AHex}{2}( \p{AHex}{2})*$/u.test(text.trim())) return text.replaceAll(" ", "");
+  return storedText(text) === text ? null : hexPairs(encoder.encode(storedText(text))).replaceAll(" ", "");
 }
 
 const ESCAPE = /\\(?:u[dD][89abAB]\p{AHex}{2}\\u[dD][c-fC-F]\p{AHex}{2}|u\p{AHex}{4}|[\\/])/gu;

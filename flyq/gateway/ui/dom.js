@@ -13,9 +13,17 @@ const escapeCharacter = (char) => {
 /** Replace invisible characters with visible escapes. */
 export const visibleText = (text) => String(text).replace(INVISIBLE, escapeCharacter);
 
+/** Undo `visibleText`, for text that was copied from the page. */
+export const storedText = (text) => text.replace(/[\u2400-\u241f\u2421]|\u27e8U\+([0-9A-F]{4})\u27e9/g, (escape, code) => (
+  String.fromCharCode(code ? parseInt(code, 16) : escape === "\u2421" ? 0x7f : escape.charCodeAt(0) - 0x2400)));
+
+/** The elements that have a listener, or contain one that has. */
+const interactive = new WeakSet();
+
 function appendChildren(element, children) {
   for (const child of children.flat(Infinity)) {
     if (child === null || child === undefined || child === false) continue;
+    if (interactive.has(child)) interactive.add(element);
     element.append(child instanceof Node ? child : visibleText(child));
   }
   return element;
@@ -24,6 +32,7 @@ function appendChildren(element, children) {
 /** Create an element. In `props`, `on` holds event listeners; other keys set properties or attributes. */
 export function h(tag, props = {}, ...children) {
   const element = document.createElement(tag);
+  if (props.on) interactive.add(element);
   for (const [name, value] of Object.entries(props)) {
     if (value === null || value === undefined || value === false) continue;
     if (name === "on") for (const [event, listener] of Object.entries(value)) element.addEventListener(event, listener);
@@ -44,18 +53,44 @@ export function svg(tag, attributes = {}, ...children) {
   return appendChildren(element, children);
 }
 
-/** Replace an element's children. Identical content is left in place, to preserve focus and selection. */
+/** Replace an element's children. What has not changed is left in place, to preserve focus and selection. */
 export function setChildren(element, ...children) {
-  const next = appendChildren(document.createDocumentFragment(), children);
-  if (next.textContent === element.textContent && next.isEqualNode(asFragment(element))) return element;
-  element.replaceChildren(next);
+  update(element, appendChildren(document.createDocumentFragment(), children));
   return element;
 }
 
-function asFragment(element) {
-  const copy = document.createDocumentFragment();
-  for (const child of element.childNodes) copy.append(child.cloneNode(true));
-  return copy;
+function update(element, source) {
+  const [before, after] = [[...element.childNodes], [...source.childNodes]];
+  for (const node of before.slice(after.length)) node.remove();
+  after.forEach((node, index) => {
+    const old = before[index];
+    if (!old) element.append(node);
+    else if (old.isEqualNode(node)) return;
+    else if (old instanceof Text && node instanceof Text) updateText(old, node.data);
+    else if (!interactive.has(old) && !interactive.has(node) && old.cloneNode().isEqualNode(node.cloneNode())) update(old, node);
+    else old.replaceWith(node);
+  });
+}
+
+/** Replace only the part that differs, such as an age in a sentence. */
+function updateText(node, text) {
+  const shortest = Math.min(node.length, text.length);
+  let [start, end] = [0, 0];
+  while (start < shortest && node.data[start] === text[start]) start += 1;
+  while (start + end < shortest && node.data.at(-1 - end) === text.at(-1 - end)) end += 1;
+  node.replaceData(start, node.length - start - end, text.slice(start, text.length - end));
+}
+
+/** Make `elements` the children of `parent`. Moving one would drop its focus or selection, so the others move around it. */
+export function arrange(parent, elements) {
+  const keep = new Set(elements);
+  for (const child of [...parent.children]) if (!keep.has(child)) child.remove();
+  const holding = (node) => [...parent.children].find((child) => child.contains(node));
+  const inUse = holding(document.activeElement) ?? holding(getSelection().anchorNode);
+  elements.forEach((child, index) => {
+    if (child === inUse) while (parent.children[index] !== child) parent.children[index].remove();
+    else if (parent.children[index] !== child) parent.insertBefore(child, parent.children[index] ?? null);
+  });
 }
 
 /** Build the URL of a dashboard page from path segments and query parameters. */

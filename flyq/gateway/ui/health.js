@@ -1,18 +1,18 @@
 // Health problems and their runbook entries.
-import { h, visibleText, setChildren } from "./dom.js";
+import { arrange, h, visibleText, setChildren } from "./dom.js";
 import { plural } from "./format.js";
 import { get } from "./live.js";
 import { inline, message } from "./markdown.js";
 import { MAX_LISTED_PER_KIND, CRITICAL_CODES, linkFor, state } from "./status.js";
-import { arrange } from "./table.js";
 
 const MAX_NAMED_GROUPS = 10;
 
 let runbook = null;
 
 async function advice(code, node) {
-  runbook ??= get("runbook.json");
-  const entry = (await runbook)[code] ?? ["See [the runbook](runbook.md)."];
+  runbook ??= await get("runbook.json").catch(() => null);
+  // If it could not be loaded, the next click tries again.
+  const entry = runbook?.[code] ?? ["See [the runbook](runbook.md)."];
   const render = (text) => inline(text, "runbook.md");
   setChildren(node, entry.map((part) => (Array.isArray(part) ? h("ul", {}, part.map((item) => h("li", {}, render(item)))) : h("p", {}, render(part)))));
 }
@@ -28,7 +28,9 @@ function examples([first, ...others], total) {
 
 /** The list of health problems. Many problems of one kind share an entry, with their count and the first example. */
 export class Reasons {
-  constructor() {
+  /** On the page of a single subject, `isExpanded` shows the advice at once. */
+  constructor({ isExpanded = false } = {}) {
+    this.isExpanded = isExpanded;
     this.node = h("ul", { class: "reasons", hidden: true });
     this.entries = new Map();
   }
@@ -41,10 +43,15 @@ export class Reasons {
     }
     const bySeverity = [...kinds].sort(([first], [other]) => CRITICAL_CODES.has(other) - CRITICAL_CODES.has(first));
     const lines = bySeverity.flatMap(([code, reasons]) => {
-      const total = response.counts[code] ?? reasons.length;
+      const total = response.counts?.[code] ?? reasons.length;
       return total <= MAX_LISTED_PER_KIND ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, message(first.reason))) : [this.line(code, reasons[0], plural(total, /^(broker|group|topic|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"), examples(reasons, total))];
     });
-    this.node.replaceChildren(...lines);
+    this.show(lines);
+  }
+
+  show(lines) {
+    for (const [key, { line }] of this.entries) if (!lines.includes(line)) this.entries.delete(key);
+    arrange(this.node, lines);
     this.node.hidden = !lines.length;
   }
 
@@ -59,8 +66,8 @@ export class Reasons {
   line(key, reason, what, text) {
     const entries = this.entries.get(key) ?? this.createEntry(reason);
     this.entries.set(key, entries);
-    const href = this.link(reason.what);
-    setChildren(entries.what, state(this.severity(reason.code), href ? h("a", { href: what === reason.what ? href : href.startsWith("#/topics/") ? "#/partitions?problems=1" : href.split("/", 2).join("/") }, what) : what));
+    const href = !this.isExpanded && this.link(reason.what);
+    setChildren(entries.what, state(this.severity(reason.code), href ? h("a", { href: what === reason.what ? href : href.startsWith("#/topics/") ? "#/partitions?problems=1" : /^#\/[^/?]*/.exec(href)[0] }, what) : what));
     setChildren(entries.why, text);
     return entries.line;
   }
@@ -72,8 +79,9 @@ export class Reasons {
     const adviceButton = h("button", { type: "button", class: "plain how", "aria-expanded": "false", "aria-label": `What to do: ${visibleText(reason.code)}`, on: { click: () => {
       advicePanel.hidden = !advicePanel.hidden;
       adviceButton.setAttribute("aria-expanded", String(!advicePanel.hidden));
-      if (!advicePanel.firstChild) advice(reason.code, advicePanel);
+      if (!advicePanel.hidden) advice(reason.code, advicePanel);
     } } }, "What to do");
+    if (this.isExpanded) adviceButton.click();
     return { what, why, line: h("li", {}, what, why, adviceButton, advicePanel) };
   }
 }
@@ -96,8 +104,6 @@ export class Notices extends Reasons {
       while (lines.has(key)) key += "\n"; // clients can share an ID
       lines.set(key, this.line(key, notice, notice.what, message(notice.reason)));
     }
-    for (const key of this.entries.keys()) if (!lines.has(key)) this.entries.delete(key);
-    arrange(this.node, [...lines.values()]);
-    this.node.hidden = !lines.size;
+    this.show([...lines.values()]);
   }
 }

@@ -1,9 +1,14 @@
 // Recent metrics, aggregated over brokers.
+import { h, setChildren } from "./dom.js";
+import { formatTime } from "./format.js";
 import { get } from "./live.js";
 
 const SUMMED = ["received_bytes", "received_records", "sent_bytes", "requests", "errors"];
 /** A smaller difference between a sample's time and this clock may only be a delay. */
 const SKEW_MS = 30_000;
+/** Each broker keeps its samples for 15 minutes; a few are missing after a delay. */
+const KEPT_MS = 14 * 60_000;
+const UPDATE_SECONDS = 10;
 
 /** The metric samples of all brokers, grouped by sampling time. */
 export class History {
@@ -11,10 +16,35 @@ export class History {
     this.slots = new Map();
     this.step = 2000;
     this.aheadMs = new Map();
+    this.times = [];
+    this.note = h("p", { class: "quiet gaps" });
   }
 
-  async load() {
-    this.add(await get("/v1/history"));
+  /** Return the handlers with which a page keeps the history current. They load all of it first, and after a gap. */
+  handlers(page, draw) {
+    let updatedAt = 0;
+    const loadAll = async () => {
+      this.add(await page.load(() => get("/v1/history")));
+      this.noteGaps();
+      draw();
+    };
+    return { [`/v1/history?last=${UPDATE_SECONDS}`]: (response) => {
+      const brokers = response.brokers.map((broker) => broker.broker_id).join();
+      if (Date.now() - updatedAt > UPDATE_SECONDS * 1000 - 2 * this.step || brokers !== this.brokers) page.run(loadAll);
+      [updatedAt, this.brokers] = [Date.now(), brokers];
+      this.add(response);
+      if (this.note.firstChild) this.noteGaps();
+      draw();
+    } };
+  }
+
+  /** Name the brokers whose samples begin late. A broker loses them when it restarts. */
+  noteGaps() {
+    const firstAt = new Map();
+    for (const at of this.times) for (const broker of this.slots.get(at).keys()) if (!firstAt.has(broker)) firstAt.set(broker, at);
+    const late = [...firstAt].filter(([, at]) => at > Date.now() - KEPT_MS).sort(([a], [b]) => a - b);
+    const starts = late.map(([broker, at]) => `broker ${broker} before ${formatTime(at)}`).join(", ");
+    setChildren(this.note, starts && `A broker's samples begin when it starts, so the charts lack any traffic of ${starts}.`);
   }
 
   add(response) {

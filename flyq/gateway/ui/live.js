@@ -1,19 +1,33 @@
 // REST requests and live updates: one stream per page, closed while the page is hidden.
 
-/** The most paths that the broker accepts in one stream. */
-const MAX_STREAMED_PATHS = 8;
+/** The broker accepts 8 paths in one stream, and one is the heartbeat. */
+const MAX_STREAMED_PATHS = 7;
 /** Polling costs the broker more than a stream, whose responses are shared. */
 const MIN_FALLBACK_SECONDS = 2;
 /** A stream that stays silent for this long after the request is probably buffered by a proxy. */
 const FIRST_EVENT_MS = 3000;
 const MAX_RETRY_MS = 15_000;
+const REQUEST_MS = 30_000;
+/** An update that is this much overdue makes a page's data old. */
+export const PATIENCE_MS = 8000;
+/** This path never waits for another broker, so its events show that the stream works. */
+const HEARTBEAT = { path: "/v1/session", handler: () => {}, isPolled: false };
 
-export async function get(path, signal = null) {
-  const response = await fetch(path, { headers: { Accept: "application/json" }, signal });
-  if (response.ok) return response.json();
+export const pause = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
+
+/** Fetch JSON, or with `read` another form. A thrown error has `isTransient` if a retry may succeed. */
+export async function get(path, signal = null, read = (response) => response.json()) {
+  let response;
+  try {
+    response = await fetch(path, { headers: { Accept: "application/json" }, signal: AbortSignal.any([signal, AbortSignal.timeout(REQUEST_MS)].filter(Boolean)) });
+    if (response.ok) return await read(response);
+  } catch {
+    throw Object.assign(new Error("The broker did not respond."), { isTransient: true });
+  }
   // A proxy's error page is not JSON.
   const { error } = await response.json().catch(() => ({}));
-  throw Object.assign(new Error(error?.message ?? `The request failed with HTTP status ${response.status}.`), { name: error?.name ?? "Error", isFromBroker: Boolean(error?.name) });
+  const { status } = response;
+  throw Object.assign(new Error(error?.message ?? `The request failed with HTTP status ${status}.`), { name: error?.name ?? "Error", status, isFromBroker: Boolean(error?.name), isTransient: error?.retriable ?? status >= 500 });
 }
 
 /** Fetch all pages of a list. `key` is the response field that holds the items. */
@@ -28,15 +42,13 @@ export async function getAll(path, key, maxItems = 100_000) {
   return found;
 }
 
-/** Until `signal` aborts, request a path repeatedly, and pass each changed response or error on as a stream would. */
+/** Until `signal` aborts, request a path repeatedly, and pass each response or error on as a stream would. */
 async function poll(path, handler, seconds, signal) {
-  for (let last = ""; !signal.aborted;) {
+  while (!signal.aborted) {
     const response = await get(path, signal).catch(({ name, message, isFromBroker }) => ({ error: { name, message }, isUnreachable: !isFromBroker }));
     if (signal.aborted) return;
-    const text = JSON.stringify(response);
-    if (text !== last) handler(response);
-    last = text;
-    await new Promise((resolve) => { setTimeout(resolve, seconds * 1000); });
+    handler(response);
+    await pause(seconds * 1000);
   }
 }
 
@@ -53,6 +65,7 @@ export class Live {
     this.fallback = null;
     this.reconnectTimer = 0;
     this.silenceTimer = 0;
+    this.hangTimer = 0;
     this.subscriptions = [];
     this.interval = 1;
     this.onVisibilityChange = () => (document.hidden ? this.close() : this.open());
@@ -71,9 +84,16 @@ export class Live {
     this.polling = new AbortController();
     const parts = this.subscriptions.map(([path, handler]) => ({ path, handler, isPolled: false }));
     for (const part of parts.slice(MAX_STREAMED_PATHS)) this.alwaysPoll(part);
-    const streamed = parts.slice(0, MAX_STREAMED_PATHS);
+    const streamed = [...parts.slice(0, MAX_STREAMED_PATHS), { ...HEARTBEAT }];
     this.silenceTimer = setTimeout(() => this.startFallback(streamed), FIRST_EVENT_MS);
+    this.expectResponse();
     this.connect(streamed, 1000);
+  }
+
+  /** A frozen broker or a broken network closes no connection, so start again if nothing arrives in time. */
+  expectResponse() {
+    clearTimeout(this.hangTimer);
+    this.hangTimer = setTimeout(() => { this.onConnectionChange("Reconnecting"); this.open(); }, this.interval * 1000 + PATIENCE_MS);
   }
 
   alwaysPoll(part) {
@@ -83,13 +103,15 @@ export class Live {
 
   connect(parts, retryMs) {
     const query = new URLSearchParams(parts.map(({ path }) => ["path", path]));
-    const source = new EventSource(`/v1/live?${query}&every=${this.interval}`);
+    const source = new EventSource(`/v1/live?${query}&every=${this.interval}&confirm=1`);
     this.source = source;
     let isLive = false;
     parts.forEach((part, index) => source.addEventListener(String(index), (event) => {
       if (!isLive) { isLive = true; retryMs = 1000; this.stopFallback(); this.onConnectionChange("Live"); }
+      this.expectResponse();
       if (part.isPolled) return;
-      const response = JSON.parse(event.data);
+      if (event.data !== "null") part.text = event.data; // null confirms the previous response
+      const response = JSON.parse(part.text);
       if (response.error?.details?.poll) this.alwaysPoll(part); else part.handler(response);
     }));
     source.onerror = () => {
@@ -108,10 +130,11 @@ export class Live {
     for (const { path, handler } of parts.filter((part) => !part.isPolled)) {
       poll(path, (response) => {
         const state = response.isUnreachable ? "Reconnecting" : "Polling";
-        // An error is reported too, because the session may have ended.
-        if (state !== reported || response.error) this.onConnectionChange(state);
+        if (state !== reported) this.onConnectionChange(state);
         reported = state;
-        if (!response.isUnreachable) handler(response);
+        if (response.isUnreachable) return;
+        this.expectResponse();
+        handler(response);
       }, Math.max(this.interval, MIN_FALLBACK_SECONDS), this.fallback.signal);
     }
   }
@@ -124,6 +147,7 @@ export class Live {
 
   close() {
     clearTimeout(this.reconnectTimer);
+    clearTimeout(this.hangTimer);
     this.stopFallback();
     this.polling?.abort();
     this.source?.close();

@@ -4,6 +4,8 @@ import { formatTime } from "./format.js";
 
 const WIDTH = 1000;
 const HEIGHT = 100;
+/** Nothing is known of the time between two points that are further apart. */
+const MAX_STEP_MS = 30_000;
 
 export const BYTES = [1, 2 ** 10, 2 ** 20, 2 ** 30];
 export const MILLISECONDS = [1, 1000, 60_000, 3_600_000, 86_400_000];
@@ -36,8 +38,9 @@ function timeLabels(start, end) {
 function splitAtGaps(points, x, y) {
   const found = [];
   let piece = null;
-  for (const point of points) {
-    if (point.value === null) { piece = null; continue; }
+  for (const [index, point] of points.entries()) {
+    if (point.value === null || point.at - points[index - 1]?.at > MAX_STEP_MS) piece = null;
+    if (point.value === null) continue;
     if (!piece) found.push(piece = []);
     piece.push([x(point.at), y(point.value)]);
   }
@@ -51,7 +54,7 @@ export const minutesToShow = (points) => Math.min(15, Math.max(2, Math.ceil((Dat
 
 /**
  * A chart with a title and the latest value. `bars` draws bars instead of a line, for event counts. `sparse` is for values
- * that exist only while there is traffic: the last one stays displayed.
+ * that exist only while there is traffic: the last one stays displayed, with its time.
  */
 export class Plot {
   constructor({ title, format, bars = false, sparse = false, units = [1], sum = false, about = "" }) {
@@ -75,8 +78,9 @@ export class Plot {
     this.node = h("figure", { class: "plot" }, h("figcaption", { title: about }, h("span", { class: "name" }, title), this.value, this.when), this.valueAxis, this.frame, this.timeAxis);
   }
 
-  /** Draw `[{at: ms, value: number or null}]`, ordered oldest first. */
-  set(points) {
+  /** Draw `[{at: ms, value: number or null}]`, ordered oldest first. If `isStale`, the current value is unknown. */
+  set(points, isStale = false) {
+    this.isStale = isStale;
     this.end = Math.max(Date.now(), points.at(-1)?.at ?? 0);
     this.minutes = minutesToShow(points);
     this.start = this.end - this.minutes * 60_000;
@@ -103,6 +107,7 @@ export class Plot {
   }
 
   newest() {
+    if (this.isStale) return "unknown";
     if (this.sum) return this.format(this.points.reduce((total, point) => total + (point.value ?? 0), 0));
     const last = this.points.at(-1);
     return last ? this.format(last.value) : "–";
@@ -113,7 +118,9 @@ export class Plot {
     const nearest = at === null ? null : this.points.reduce((best, point) => (!best || Math.abs(point.at - at) < Math.abs(best.at - at) ? point : best), null);
     this.at = nearest;
     this.cursor.hidden = !nearest;
-    setChildren(this.when, nearest ? formatTime(nearest.at) : "");
+    const last = this.points.at(-1);
+    const isOld = !this.isStale && !this.sum && this.end - last?.at > MAX_STEP_MS;
+    setChildren(this.when, nearest ? formatTime(nearest.at) : isOld ? `at ${formatTime(last.at)}` : "");
     setChildren(this.value, nearest ? this.format(nearest.value) : this.newest());
     if (nearest) this.cursor.style.left = `${((nearest.at - this.start) / (this.end - this.start)) * 100}%`;
   }

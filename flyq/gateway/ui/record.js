@@ -1,23 +1,44 @@
 // Record details: key, headers and value.
-import { h, visibleText, setChildren } from "./dom.js";
-import { asCbor, asHex, asJson, asText, readable, toBytes } from "./bytes.js";
+import { h, setChildren } from "./dom.js";
+import { asCbor, asHex, asJson, asText, hexPairs, readable, toBytes } from "./bytes.js";
 import { flyq } from "./command.js";
-import { bytes, formatTime, count } from "./format.js";
+import { TIME_ZONE, bytes, formatTime, count, plural } from "./format.js";
 import { get } from "./live.js";
-import { definitionList, state } from "./status.js";
+import { definitionList, errorNotice, notice, state } from "./status.js";
 
 const MAX_CHARACTERS = 200_000;
+const ROW_HEX_BYTES = 60;
+const PANEL_HEX_BYTES = 4096;
 
-/** Format a key or value for one table row. */
-export function preview(value) {
-  if (value === null) return "null";
-  const data = toBytes(value);
-  const text = asText(data);
+/** The selected tab, which is kept across records. */
+let chosenFormat = "";
+
+/** Return a field as text, or null if it is binary. */
+function textOf(value) {
+  const text = typeof value === "string" ? value : asText(toBytes(value));
   const controlCharacters = text?.match(/[\u0000-\u0008\u000e-\u001f]/g)?.length ?? 0;
-  if (text !== null && controlCharacters <= text.length / 8) return readable(text);
-  const item = asCbor(data);
-  if (item !== null && /^[[{]/.test(item)) return item.replace(/\s*\n\s*/g, " ");
-  return Array.from(data.subarray(0, 60), (byte) => byte.toString(16).padStart(2, "0")).join(" ");
+  return text !== null && controlCharacters <= text.length / 8 ? readable(text) : null;
+}
+
+/** Return a field on one line if it is a CBOR array or map, or else null. */
+function cborOf(value) {
+  const item = asCbor(toBytes(value));
+  return item !== null && /^[[{]/.test(item) ? item.replace(/\s*\n\s*/g, " ") : null;
+}
+
+/** Draw a key or header on one line, in a form that a search accepts. `fullSize` is given if the broker has cut it. */
+export function fieldText(value, fullSize, maxHexBytes = ROW_HEX_BYTES) {
+  if (value === null) return h("span", { class: "quiet" }, "null");
+  const [data, text] = [toBytes(value), textOf(value)];
+  const isCut = fullSize || (text === null && data.length > maxHexBytes);
+  const shown = text?.replaceAll("\t", "\u2409").replaceAll("\n", "\u240a") ?? hexPairs(data.subarray(0, maxHexBytes));
+  return [shown, isCut && h("span", { class: "quiet cut" }, `\u2026 (cut; ${bytes(fullSize ?? data.length)} in all)`)];
+}
+
+/** Draw the start of a record's value for a table row. */
+export function preview({ value, cut }) {
+  const text = value === null ? null : textOf(value) ?? cborOf(value);
+  return text === null ? fieldText(value, cut?.value) : [text, cut?.value && "\u2026"];
 }
 
 /** Return `[name, text]` for each format in which the bytes are valid, the most readable first. */
@@ -30,19 +51,19 @@ function availableFormats(data) {
   return found;
 }
 
-/** Show a value with one tab per format. `chosen` remembers the selected tab across records. */
-function viewer(value, chosen) {
+/** Show a value with one tab per format. */
+function viewer(value) {
   if (value === null) return h("p", { class: "quiet" }, "null (a tombstone in a compacted topic)");
   const found = availableFormats(toBytes(value));
   const content = h("pre", { class: "content", tabIndex: 0, role: "tabpanel" });
-  const tabs = found.map(([name]) => h("button", { type: "button", role: "tab", on: { click: () => { chosen.form = name; show(name); } } }, name));
+  const tabs = found.map(([name]) => h("button", { type: "button", role: "tab", on: { click: () => { chosenFormat = name; show(name); } } }, name));
   function show(name) {
     const text = (found.find(([format]) => format === name) ?? found[0])[1];
     for (const tab of tabs) tab.setAttribute("aria-selected", String(tab.textContent === name));
     content.className = `content ${name.toLowerCase()}`;
     setChildren(content, text.length > MAX_CHARACTERS ? `${text.slice(0, MAX_CHARACTERS)}\n... ${count(text.length - MAX_CHARACTERS)} more characters` : text);
   }
-  show(found.some(([name]) => name === chosen.form) ? chosen.form : found[0][0]);
+  show(found.some(([name]) => name === chosenFormat) ? chosenFormat : found[0][0]);
   return [h("div", { class: "tabs", role: "tablist", "aria-label": "Value format" }, tabs), content];
 }
 
@@ -63,12 +84,13 @@ export function command(text) {
   return h("div", { class: "command" }, h("code", {}, text), button);
 }
 
-/** Fetch the whole record of a table row. */
-export async function loadRecord(topic, { partition, offset }) {
-  const { records: [found], more } = await get(`/v1/topics/${encodeURIComponent(topic)}/records?partition=${partition}&from=${offset}&limit=1&dead_letters=1`);
-  if (!found && more) throw new Error("The broker did not read this record in time. Select it again.");
-  if (found?.offset !== offset) throw new Error("This record was removed by retention or compaction.");
-  return found;
+/** Fetch a whole record. */
+async function loadRecord(topic, partition, offset, isolation) {
+  const { records: [found], more, held_back: heldBack, unavailable } = await get(`/v1/topics/${encodeURIComponent(topic)}/records?${new URLSearchParams({ partition, from: offset, limit: 1, dead_letters: 1, partial: 1, isolation_level: isolation || "read_committed" })}`);
+  if (found?.offset === offset) return found;
+  if (unavailable.length || (!found && more)) throw Object.assign(new Error(unavailable[0]?.reason ?? "The broker did not read this record in time."), { isTransient: true });
+  if (heldBack?.[0].offset <= offset) throw new Error("This offset cannot be read until an open transaction ends.");
+  throw new Error(`Offset ${count(offset)} of partition ${partition} has no record. Retention or compaction may have removed it.`);
 }
 
 /** The badge of a dead letter, or false for another record. */
@@ -79,22 +101,41 @@ function replayCommand(record) {
   return command(flyq("dead-letters replay", record.topic, { "--only-failed-groups": namesGroup }, `${record.partition}:${record.offset}`));
 }
 
-export function recordDetails(record, chosen, close, commandText) {
-  const headers = record.headers.map(([name, value]) => [name, preview(value)]);
-  const isBlock = ([name, text]) => name === "flyq-traceback" || text.includes("\n");
+function details(record, commandText) {
+  const cutSizes = new Map(record.cut?.header_values);
+  const headers = record.headers.map(([name, value], index) => ({ name, value, text: value === null ? null : textOf(value), fullSize: cutSizes.get(index) }));
+  const isBlock = ({ name, text }) => text !== null && (name === "flyq-traceback" || text.includes("\n"));
   const size = (name) => { const data = toBytes(record[name]); return data === null ? "null" : bytes(record.cut?.[name] ?? data.length); };
-  return h("section", { class: "record", "aria-label": "Record" },
-    h("header", {}, h("h2", {}, `${visibleText(record.topic)}-${record.partition} at ${count(record.offset)}`), h("button", { type: "button", class: "button", on: { click: close } }, "Close")),
-    headers.filter(isBlock).map(([name, text]) => [h("h3", {}, name === "flyq-traceback" ? "Traceback" : `header ${name}`), h("pre", { class: "content lines", tabIndex: 0 }, text)]),
+  const field = (value, fullSize) => {
+    const cbor = value !== null && textOf(value) === null && cborOf(value);
+    return [h("code", {}, fieldText(value, fullSize, PANEL_HEX_BYTES)), cbor && h("div", { class: "quiet" }, "as CBOR: ", h("code", {}, cbor))];
+  };
+  return [
+    headers.filter(isBlock).map(({ name, text, fullSize }) => [h("h3", {}, name === "flyq-traceback" ? "Traceback" : `header ${name}`, fullSize && ` (cut; ${bytes(fullSize)} in all)`), h("pre", { class: "content lines", tabIndex: 0 }, text)]),
     record.waiting && replayCommand(record),
     h("br"),
     definitionList([
       "waiting" in record && ["Dead letter", letterState(record)],
-      ["Time", formatTime(record.timestamp, { withMillis: true, full: true })],
-      ["Key", record.key === null ? h("span", { class: "quiet" }, "null") : h("code", {}, preview(record.key))],
+      ["Time", `${formatTime(record.timestamp, { withMillis: true, full: true })} ${TIME_ZONE}`],
+      ["Key", field(record.key, record.cut?.key)],
       ["Size", `key ${size("key")}, value ${size("value")}`],
-      ...headers.filter((header) => !isBlock(header)).map(([name, text]) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), h("code", {}, text)]),
+      ...headers.filter((header) => !isBlock(header)).map(({ name, value, fullSize }) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), field(value, fullSize)]),
     ]),
-    record.cut?.value && h("p", { class: "notice" }, `The first ${bytes(toBytes(record.value).length)} are shown; use the command to read the full value.`),
-    viewer(record.value, chosen), command(commandText));
+    record.cut?.headers && notice(`The first ${count(headers.length)} of ${plural(record.cut.headers, "header")} are shown.`),
+    record.cut?.value && notice(`The first ${bytes(toBytes(record.value).length)} are shown; use the command to read the full value.`),
+    viewer(record.value), command(commandText),
+  ];
+}
+
+/** Return the record that a page's URL names, as `PARTITION:OFFSET`, or null. */
+export const linkedRecord = (page) => /^\d+:\d+$/.exec(page.query.get("record"))?.[0] ?? null;
+
+/** Create the panel of the record `PARTITION:OFFSET`, which loads it. `isolation` is empty for committed records. */
+export function recordPanel(page, topic, id, close, isolation = "") {
+  const [partition, offset] = id.split(":").map(Number);
+  const content = h("div", {}, notice("Loading"));
+  const commandText = flyq("consume", topic, { "-p": partition, "-o": offset, "-n": 1, "--isolation-level": isolation });
+  page.load(() => loadRecord(topic, partition, offset, isolation)).then((record) => details(record, commandText)).catch(errorNotice).then((parts) => setChildren(content, parts));
+  return h("section", { class: "record", "aria-label": "Record" },
+    h("header", {}, h("h2", {}, `${topic}-${partition} at ${count(offset)}`), h("button", { type: "button", class: "button", title: "Escape", on: { click: close } }, "Close")), content);
 }

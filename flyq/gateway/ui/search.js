@@ -6,8 +6,8 @@ const PARTITIONS_PER_REQUEST = 64;
 
 /** Partitions that share a cursor. With `partitions` null, it is an index lookup in the whole topic. */
 class Source {
-  constructor(partitions) {
-    Object.assign(this, { partitions, cursor: "", requests: 0, more: true, timedOut: false, lastRank: -Infinity });
+  constructor(partitions, parameters) {
+    Object.assign(this, { partitions, parameters, cursor: "", requests: 0, more: true, timedOut: false, lastRank: -Infinity });
   }
 }
 
@@ -23,10 +23,10 @@ export class Search {
     this.wanted = wanted;
     this.sources = [];
     this.matches = [];
-    /** For each partition in the search: its offsets, the number that remain (null if unknown), and any failure. */
+    /** For each partition in the search: its offsets, the number that remain (null if unknown), any failure and any open transaction. */
     this.states = new Map();
     if (request.partition !== null) { this.start([request.partition]); return; }
-    if (this.isLookup) this.sources.push(new Source(null));
+    if (this.isLookup) this.addSources(null);
     this.cover(partitionCount);
   }
 
@@ -35,6 +35,8 @@ export class Search {
   get ranges() { return [...this.states.values()]; }
 
   get unavailable() { return this.ranges.filter((state) => state.failure !== null); }
+
+  get heldBack() { return this.ranges.map((state) => state.heldBack).filter(Boolean); }
 
   /** Whether further requests could still change `records`. */
   get isUnfinished() { return this.sources.some((source) => this.needs(source)); }
@@ -72,13 +74,21 @@ export class Search {
   }
 
   reset(partitions) {
-    for (const partition of partitions) this.states.set(partition, { partition, low: 0, remaining: null, failure: null, rank: -Infinity });
+    for (const partition of partitions) this.states.set(partition, { partition, low: 0, remaining: null, failure: null, heldBack: null, rank: -Infinity });
   }
 
   start(partitions) {
     this.reset(partitions);
     const size = this.isLookup ? 1 : PARTITIONS_PER_REQUEST;
-    for (let at = 0; at < partitions.length; at += size) this.sources.push(new Source(partitions.slice(at, at + size)));
+    for (let at = 0; at < partitions.length; at += size) this.addSources(partitions.slice(at, at + size));
+  }
+
+  /** A lookup takes one value, so text that could also be displayed bytes needs two. */
+  addSources(partitions) {
+    const { parameters } = this.request;
+    const without = (omitted) => [...parameters].filter(([name]) => name !== omitted);
+    const queries = this.isLookup && parameters.has("value_hex") ? [without("value_hex"), without("value")] : [parameters];
+    this.sources.push(...queries.map((query) => new Source(partitions, query)));
   }
 
   needs(source) {
@@ -87,7 +97,7 @@ export class Search {
   }
 
   url(source) {
-    const query = new URLSearchParams(this.request.parameters);
+    const query = new URLSearchParams(source.parameters);
     query.set("partial", "1");
     if (source.partitions) query.set("partition", source.partitions.join(","));
     if (source.cursor) query.set("cursor", source.cursor);
@@ -98,6 +108,7 @@ export class Search {
     if (this.request.partition === null) this.cover(response.partition_count);
     if (this.isLookup) this.advanceLookup(source, response); else this.advance(response);
     for (const { partition, reason } of response.unavailable) Object.assign(this.states.get(partition), { remaining: null, failure: reason });
+    this.noteTransactions(source, response);
     Object.assign(source, { cursor: response.cursor, requests: source.requests + 1, more: response.more ?? response.cursor !== "", timedOut: response.timed_out });
     // Only the latest response counts: one that timed out may have omitted partitions with earlier records.
     source.lastRank = -Infinity;
@@ -109,6 +120,13 @@ export class Search {
       this.matches.push({ record, rank: state.rank });
     }
     this.matches.sort((a, b) => a.rank - b.rank);
+  }
+
+  /** The first response fixes where a backward search ends, and the latest where a forward search does. */
+  noteTransactions(source, { partitions = [], held_back: heldBack = [] }) {
+    if (this.backwards && source.requests > 0) return;
+    for (const { partition } of partitions) this.states.get(partition).heldBack = null;
+    for (const entry of heldBack) this.states.get(entry.partition).heldBack = entry;
   }
 
   advance({ cursor, partitions }) {

@@ -1,14 +1,30 @@
 // Status indicators, which never rely on colour alone.
-import { h } from "./dom.js";
+import { h, pageUrl } from "./dom.js";
+import { count, plural } from "./format.js";
 import { message } from "./markdown.js";
 
 /** A status badge. `kind` is ok, warn, bad or off. */
 export const state = (kind, text, title) => h("span", { class: `state ${kind}`, title }, text);
 
+/** Make a function that draws a state say "unknown" if it gets none. */
+export const orUnknown = (draw) => (value, ...more) => (value ? draw(value, ...more) : state("off", "unknown"));
+
 /** A message shown in place of missing content. */
 export const notice = (text, ...more) => h("p", { class: "notice" }, text, ...more);
 
-export const errorNotice = (error) => h("p", { class: "notice bad", role: "alert" }, message(error?.message ?? String(error)));
+/** A missing permission is no fault, so it is only a note. */
+export const errorNotice = (error) => (error.name === "NotAuthorized"
+  ? h("p", { class: "notice access" }, "Hidden from you: ", message(error.message))
+  : h("p", { class: "notice bad", role: "alert" }, message(error.message ?? String(error))));
+
+/** Say where open transactions have stopped a read. `heldBack` is that field of a response. */
+export function heldBackNotice(topic, heldBack = []) {
+  const [first] = heldBack;
+  const offsets = heldBack.reduce((sum, { offset, end }) => sum + end - offset, 0);
+  return first && h("p", { class: "notice access held" },
+    `Reading stopped at offset ${count(first.offset)} of partition ${first.partition}${heldBack.length > 1 ? ` and in ${plural(heldBack.length - 1, "other partition")}` : ""}, where `,
+    h("a", { href: pageUrl(["transactions"], { search: `${topic}-${first.partition}` }) }, "a transaction is open"), `. This leaves ${plural(offsets, "offset")} unread.`);
+}
 
 /** Render `[name, value]` pairs, skipping falsy entries. */
 export const definitionList = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
@@ -31,13 +47,16 @@ export function problemSummary(problems) {
   return state([...kinds.keys()].some((kind) => CRITICAL_CODES.has(kind)) ? "bad" : "warn", labels.join(", "), problems.map((problem) => problem.reason).join("\n"));
 }
 
+/** Percent-encode an ID that a broker has displayed, with `\xNN` for backslashes and bytes that are not UTF-8. */
+const encodedId = (text) => encodeURIComponent(text).replace(/%5Cx([0-9a-f]{2})/g, (_, hex) => `%${hex.toUpperCase()}`);
+
 /** Return the URL of the page for a problem's subject, such as `broker 2` or `orders-3`, or null. */
 export function linkFor(subject) {
   if (/^broker \d+$/.test(subject)) return "#/brokers";
   if (subject.startsWith("client ")) return "#/clients";
-  if (subject.startsWith("group ")) return "#/groups";
+  if (subject.startsWith("group ")) return `#/groups/${encodedId(subject.slice("group ".length))}`;
   if (subject.startsWith("topic ")) return `#/dead-letters/${encodeURIComponent(subject.slice("topic ".length))}`;
-  if (subject.startsWith("transaction ")) return "#/transactions";
+  if (subject.startsWith("transaction ")) return pageUrl(["transactions"], { selected: subject.slice("transaction ".length) });
   const found = /^(.+)-\d+$/.exec(subject);
   return found ? `#/topics/${encodeURIComponent(found[1])}` : null;
 }

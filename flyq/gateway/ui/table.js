@@ -1,5 +1,5 @@
 // Virtualized tables: only visible rows are in the document.
-import { breakable, h, visibleText, setChildren } from "./dom.js";
+import { arrange, breakable, h, visibleText, setChildren } from "./dom.js";
 
 const ROW_HEIGHT = 38;
 const OVERSCAN_ROWS = 12;
@@ -164,13 +164,6 @@ function wrapped(content) {
 }
 
 const columnClasses = (column) => [column.numeric && "num", column.hideIfNarrow && "low", column.kind].filter(Boolean).join(" ");
-
-/** Make `elements` the children of `parent`, moving only those that are out of place. */
-export function arrange(parent, elements) {
-  const keep = new Set(elements);
-  for (const child of [...parent.children]) if (!keep.has(child)) child.remove();
-  elements.forEach((child, index) => { if (parent.children[index] !== child) parent.insertBefore(child, parent.children[index] ?? null); });
-}
 
 /** Draw a value, and that for the other tier if the topic is tiered. */
 export const withTier = (format, label) => ([value, other]) => [format(value), other !== undefined && h("span", { class: "quiet" }, ` (${label} ${format(other)})`)];

@@ -48,10 +48,11 @@ from flyq.security.authn.revocation import TokenDates, certificate_revocation
 from flyq.security.authn.scram import LOGIN_FAILURE_MESSAGES, ChannelBinding, ScramServer, verify_password
 from flyq.security.authn.tokens import check_token, is_expired
 from flyq.security.authz.administrators import Administrators
-from flyq.security.authz.authorizer import covers, decide
+from flyq.security.authz.authorizer import allows_on_every_resource, covers, decide
 
 _log = logging.getLogger("flyq.security")
 
+_NAMED_KINDS = (ResourceKind.TOPIC, ResourceKind.GROUP, ResourceKind.TRANSACTIONAL_ID)
 COOKIE_SECONDS = 12 * 3600
 """The lifetime of a browser's login cookie."""
 RENEWAL_GRACE_MS = 30_000
@@ -133,10 +134,20 @@ class Logins:
         """Return whether the session has Describe permission on the cluster, for HTTP metrics and health details."""
         if self._hide_metrics_while_starting and self._starting() and not self._view().enabled:
             return False  # access control may only appear disabled because the metadata is not loaded yet
+        return ResourceKind.CLUSTER not in self.hidden_kinds(session)
+
+    def hidden_kinds(self, session: Session | None) -> list[ResourceKind]:
+        """Return the kinds of monitored resources of which the session may not describe every one.
+
+        Only the ACLs decide, so the result does not reveal whether a hidden resource exists.
+        """
         principal, scopes = (session.principal, session.scopes) if session is not None else (ANONYMOUS, ())
         if scopes and not any(covers(scope, Operation.DESCRIBE) for scope in scopes):
-            return False
-        return decide(self._view(), principal, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER).allowed
+            return [ResourceKind.CLUSTER, *_NAMED_KINDS]
+        view = self._view()
+        hidden = [it for it in _NAMED_KINDS if not allows_on_every_resource(view, principal, Operation.DESCRIBE, it)]
+        sees_cluster = decide(view, principal, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER).allowed
+        return hidden if sees_cluster else [ResourceKind.CLUSTER, *hidden]
 
     def report_metrics_denied(self, remote: str, session: Session | None) -> None:
         """Report a denied request for metrics."""

@@ -95,6 +95,15 @@ def allows_on_any_resource(view: SecurityView, principal: str, operation: Operat
     return any(covers(allowed, operation) for allowed in view.operations_of_allow_rules(principal, kind))
 
 
+def allows_on_every_resource(view: SecurityView, principal: str, operation: Operation, kind: ResourceKind) -> bool:
+    """Return whether the ACLs allow the operation on every possible resource of this kind."""
+    if not view.enabled:
+        return True
+    if view.operations_of_deny_rules(principal, kind) & {operation, Operation.ALL}:
+        return False
+    return any(rule.allow and covers(rule.operation, operation) for rule in view.matching_rules(principal, kind, None))
+
+
 def _cluster_wide(view: SecurityView, principal: str, operation: Operation) -> Acl | None:
     """Return the cluster ACL that allows `operation`, if any. Kafka accepts such an ACL in place of a topic ACL.
 

@@ -117,7 +117,6 @@ async def test_a_page_without_a_stream_polls(cluster, browser):
         assert "not responding" not in await browser.text()
         for stream in streams:
             stream.close()
-    await admin.create_topics(["third"])  # the broker notices a closed stream when it writes
     await shows(browser, "Live", "#foot")
 
     # A proxy that buffers the stream, and then a response that is too large for an event.

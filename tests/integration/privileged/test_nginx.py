@@ -20,7 +20,9 @@ from flyq.net.client import ClientConnection
 from flyq.security.tls.certificates import KeyPair, issue_node
 from flyq.security.tls.identity import Identity
 from tests.support.clusters.cluster import Node, ProcessCluster
+from tests.support.clusters.dashboard import log_in, need_browser, shows
 from tests.support.commands import ROOT
+from tests.support.programs.browser import Browser
 from tests.support.programs.debian import fetch, require_packages, unpack
 from tests.support.storage.loop_disk import require_privileges
 
@@ -105,6 +107,23 @@ async def test_cluster_behind_nginx(nginx: Path, tmp_path: Path) -> None:
                     record = await consumer.getone()
                     received[record.key] = record.value
     assert received == dict(records)
+
+
+@pytest.mark.heavy
+async def test_a_browser_behind_nginx(nginx: Path, tmp_path: Path) -> None:
+    need_browser()
+    cluster = ProcessCluster(tmp_path, 1, security=True)
+    async with proxied(nginx, cluster) as [address], Browser(tmp_path / "browser") as browser:
+        await browser.call("Security.setIgnoreCertificateErrors", ignore=True)
+        await browser.open(f"https://{address}/ui/#/brokers")
+        await log_in(browser, cluster.access.user, cluster.access.password)
+        await shows(browser, "Memory")
+        await shows(browser, "Live", "#foot")
+        await cluster.nodes[1].kill()  # nginx now answers with its own error page
+        await shows(browser, "is not responding. The current state is unknown")
+        await cluster.nodes[1].start()
+        await shows(browser, "Live", "#foot")
+        await browser.until("!document.querySelector('[role=alert], .stale')")
 
 
 async def test_proxy_with_its_own_certificate_requires_tokens(nginx: Path, tmp_path: Path) -> None:

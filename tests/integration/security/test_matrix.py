@@ -139,7 +139,7 @@ async def test_every_api_from_another_broker(secure: Any) -> None:
 
 PAGES = [
     re.sub(r"\{(group|id)[^}]*\}", "shop", str(route.path)).replace("{name}", "orders")
-    for route in Rest(lambda request: None, lambda: 0).routes()
+    for route in Rest(lambda request: None, lambda: 0, lambda request: True).routes()
 ]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.clusters.cluster import ProcessCluster
-from tests.support.programs.browser import Browser
+from tests.support.programs.browser import Browser, PageError
 from tests.support.programs.debian import install
 
 HOSTILE = "<img src=x onerror=alert(1)><script>document.title='owned'</script>\x00\x1b[31m\u202eevil"
@@ -43,3 +44,28 @@ async def show(browser: Browser, cluster: ProcessCluster, path: str, text: str, 
     await browser.open("about:blank")  # what is read next is the next page's
     await browser.open(f"http://{cluster.nodes[node].address}/ui/#/{path}")
     await browser.until(f"document.querySelector('main')?.innerText.includes({text!r})")
+
+
+async def visit(browser: Browser, url: str, text: str) -> None:
+    """Load `url` anew, and wait for a text."""
+    await browser.open("about:blank")
+    await browser.open(url)
+    await shows(browser, text)
+
+
+async def shows(browser: Browser, text: str, selector: str = "main") -> None:
+    """Wait for a text. Chromium fails an evaluation during which the page is replaced, so that is repeated."""
+    script = f"document.querySelector({selector!r})?.innerText.includes({json.dumps(text)})"
+    try:
+        await browser.until(script)
+    except PageError:
+        await browser.until(script)
+
+
+async def log_in(browser: Browser, user: str, password: str) -> None:
+    """Fill in the login form as a person does. With a token, `user` is empty."""
+    await shows(browser, "Log in", "form")
+    for field, text in (("user", user), ("password", password)):
+        await browser.evaluate(f"document.querySelector('[name={field}]').focus()")
+        await browser.type(text)
+    await browser.press("Enter")

@@ -82,6 +82,7 @@ class Brokers:
     def __init__(self, lags: dict[int, list[h.GroupTrend]]) -> None:
         self.lags = lags
         self.history_request = h.DescribeHistoryRequest()
+        self.can_describe_cluster = lambda request: True
 
     async def __call__(self, request: Any, api: Any, message: Any, broker: int | None = None) -> tuple[Any, bytes]:
         if api is apis.DESCRIBE_CLUSTER:

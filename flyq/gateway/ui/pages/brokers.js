@@ -57,15 +57,19 @@ class Broker {
   }
 }
 
-export default async function brokers(page) {
+export default function brokers(page) {
   page.head("Brokers");
+  const history = new History();
   const panels = h("div", { class: "panels" });
   const voters = new Table({ label: "Raft", columns: VOTERS, key: (row) => row.broker_id });
   page.cleanups.push(() => voters.close());
-  page.node.append(panels, h("h2", {}, "Raft"), h("p", { class: "quiet" }, "Raft replicates topics, leaders and configuration. Changes require a majority of the voters."), voters.node);
+  page.node.append(panels, history.note, h("h2", {}, "Raft"), h("p", { class: "quiet" }, "Raft replicates topics, leaders and configuration. Changes require a majority of the voters."), voters.node);
   const brokerPanels = new Map();
-  const history = new History();
-  const draw = () => { for (const broker of brokerPanels.values()) broker.plot.set(history.points("received_bytes", broker.id)); };
+  const draw = () => { for (const broker of brokerPanels.values()) broker.plot.set(history.points("received_bytes", broker.id), page.isStale); };
+  page.onStatusChange = () => {
+    if (page.isStale) for (const broker of brokerPanels.values()) setChildren(broker.state, state("off", "unknown"));
+    draw();
+  };
   page.follow({
     "/v1/cluster/brokers": (response) => {
       for (const row of response.brokers) {
@@ -76,10 +80,8 @@ export default async function brokers(page) {
         if (!response.brokers.some((row) => row.broker_id === id)) { broker.node.remove(); brokerPanels.delete(id); }
       }
       voters.set(response.brokers);
-      if (history.times) draw();
+      draw();
     },
-    "/v1/history?last=10": (response) => { history.add(response); draw(); },
+    ...history.handlers(page, draw),
   });
-  await history.load();
-  draw();
 }

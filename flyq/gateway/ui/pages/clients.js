@@ -1,6 +1,7 @@
 // The clients of all brokers, busiest first.
 import { h, setChildren, pageUrl } from "../dom.js";
 import { bytes, bytesPerSecond, count, duration, perSecond, plural } from "../format.js";
+import { SelectedRow } from "../selected.js";
 import { definitionList, state } from "../status.js";
 import { Table } from "../table.js";
 
@@ -53,18 +54,17 @@ export default function clients(page) {
   const topic = page.query.get("topic") ?? "";
   page.head(topic ? `Clients of ${topic}` : "Clients", { sub: "Busiest first, including those that left in the last ten minutes.", back: topic ? ["#/clients", "All clients"] : null });
   const countLabel = h("span", { class: "found", "aria-live": "polite" });
-  const search = h("input", { type: "search", class: "search", placeholder: "Search clients  ( / )", "aria-label": "Search clients", value: page.query.get("search"), on: { input: () => show() } });
-  const filter = h("input", { type: "text", placeholder: "Only this topic", "aria-label": "Only this topic", value: topic, on: { change: () => { location.hash = pageUrl(["clients"], { topic: filter.value.trim() }); } } });
+  const search = page.searchField("Search clients", show, { name: "search" });
+  const filter = h("input", { type: "text", placeholder: "Only this topic", "aria-label": "Only this topic", value: topic, on: { change: () => { location.hash = pageUrl(["clients"], { topic: filter.value.trim(), search: search.value }); } } });
   const overflow = h("p", { class: "notice", hidden: true }, "The list is incomplete: a broker had more recent clients or topics than it can remember.");
-  const panel = h("div", { class: "client" });
-  let all = [];
+  const panel = new SelectedRow(page, "client", (key) => details(all.find((row) => keyOf(row) === key)));
+  let all = null;
   let failing = [];
   let leftOut = 0;
-  let selected = null;
   const table = new Table({
     label: "Clients", key: keyOf, empty: "No clients match.",
     columns: [
-      { title: "Client ID", wraps: true, of: nameOf, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: () => { selected = keyOf(row); show(); panel.scrollIntoView({ block: "nearest" }); } } }, name), by: nameOf },
+      { title: "Client ID", wraps: true, of: nameOf, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: (event) => panel.select(keyOf(row), event.currentTarget) } }, name), by: nameOf },
       { title: "User", wraps: true, hideIfNarrow: true, of: userOf, by: userOf },
       { title: "Host", wraps: true, hideIfNarrow: true, of: (row) => row.host, by: (row) => row.host },
       { title: "Library", wraps: true, hideIfNarrow: true, of: libraryOf, by: libraryOf },
@@ -76,18 +76,19 @@ export default function clients(page) {
     ],
   });
   function show() {
+    if (!all) return;
     const word = search.value.trim().toLowerCase();
     const rows = all.filter((row) => [row.client_id, userOf(row), row.host, libraryOf(row), ...[...row.writes, ...row.reads].map((entry) => entry.topic)].some((text) => text.toLowerCase().includes(word)));
     setChildren(countLabel, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "client")}${leftOut ? ` (at least ${count(leftOut)} more not listed)` : ""}`);
     table.setPartial(leftOut > 0 || !overflow.hidden);
     table.set(rows);
-    setChildren(panel, selected && details(all.find((row) => keyOf(row) === selected)));
+    panel.draw();
   }
   table.node.classList.add("clients");
   page.cleanups.push(() => table.close());
-  page.node.append(h("div", { class: "tools" }, search, filter, countLabel), overflow, table.node, panel);
+  page.node.append(h("div", { class: "tools" }, search, filter, countLabel), overflow, table.node, panel.node);
   page.follow({
     [`/v1/clients?${new URLSearchParams({ topic })}`]: (response) => { all = response.clients; leftOut = response.clients_left_out; overflow.hidden = !response.overflowed; show(); },
-    "/v1/clients/notices": (response) => { failing = response.notices.map((notice) => notice.client).filter(Boolean); if (all.length) show(); },
+    "/v1/clients/notices": (response) => { failing = response.notices.map((notice) => notice.client).filter(Boolean); show(); },
   }, 2);
 }

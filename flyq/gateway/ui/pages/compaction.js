@@ -9,7 +9,7 @@ const KINDS = { running: "ok", queued: "ok", failed: "bad", due: "warn" };
 
 export default async function compaction(page) {
   page.head("Compaction", { sub: "Topics with cleanup.policy=compact keep the newest record of each key. Each broker compacts its own replicas." });
-  const search = h("input", { type: "search", class: "search", placeholder: "Search topics  ( / )", "aria-label": "Search topics", on: { input: () => show() } });
+  const search = page.searchField("Search topics", show);
   const countLabel = h("span", { class: "found" });
   const brokers = new Map();
   let known = [];
@@ -32,6 +32,7 @@ export default async function compaction(page) {
     ],
   });
   function show() {
+    if (!brokers.size) return;
     const word = search.value.trim().toLowerCase();
     const all = [...brokers.values()].flat();
     const rows = all.filter((row) => row.topic.toLowerCase().includes(word)).sort((a, b) => a.topic.localeCompare(b.topic) || a.partition - b.partition || a.broker - b.broker);
@@ -41,7 +42,7 @@ export default async function compaction(page) {
   }
   page.cleanups.push(() => table.close());
   page.node.append(h("div", { class: "tools" }, search, countLabel), table.node);
-  ({ brokers: known } = await get("/v1/brokers"));
+  ({ brokers: known } = await page.load(() => get("/v1/brokers")));
   page.follow(Object.fromEntries(known.map(({ broker_id: id }) => [`/v1/compaction?compacted=1&broker=${id}`, (response) => {
     if (response.next_page) truncatedBrokers.add(id); else truncatedBrokers.delete(id);
     brokers.set(id, response.partitions.map((row) => ({ ...row, broker: id })));

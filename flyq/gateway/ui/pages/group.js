@@ -1,16 +1,19 @@
 // A consumer group's offsets, lag and members.
 import { h, setChildren, pageUrl } from "../dom.js";
 import { formatTime, count, duration, plural } from "../format.js";
+import { Notices, Reasons } from "../health.js";
 import { JobList } from "../jobs.js";
 import { JOB_COLUMNS, RETENTION_COLUMN, groupState, lagSeconds, stateOf } from "../lag.js";
 import { message } from "../markdown.js";
+import { HEALTH } from "../page.js";
 import { MILLISECONDS, Plot } from "../plot.js";
+import { hidden } from "../session.js";
 import { Table } from "../table.js";
 
 // The IDs of classic Kafka members begin with the client ID and end with a UUID.
 const memberLabel = (member) => member.instance ?? `${member.client_id || "member"} ${member.member.slice(-36).slice(0, 6)}`;
 
-const PARTITION_COLUMN = { title: "Partition", wraps: true, of: (row) => [row.topic, row.partition, row.offset ?? 0], draw: ([topic, partition, offset]) => (topic === null ? "deleted topic" : h("a", { href: pageUrl(["messages", topic], { partition, from: offset }), title: "Messages from this offset" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` };
+const PARTITION_COLUMN = { title: "Partition", wraps: true, of: (row) => [row.topic, row.partition, row.offset ?? 0], draw: ([topic, partition, offset]) => (topic === null ? hidden.has("topic") ? "hidden or deleted topic" : "deleted topic" : h("a", { href: pageUrl(["messages", topic], { partition, from: offset }), title: "Messages from this offset" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` };
 
 export default function group(page) {
   const path = `/v1/groups/${location.hash.split("?")[0].split("/")[2]}`;
@@ -54,14 +57,16 @@ export default function group(page) {
   });
   departures.node.classList.add("departures");
   const unknownDepartures = h("p", { class: "notice", hidden: true });
-  const handlers = { [path]: show, [`${path}/departures`]: showDepartures };
+  const [reasons, notices] = [new Reasons({ isExpanded: true }), new Notices({ isExpanded: true })];
+  let [subject, health] = [null, null];
+  const handlers = { [path]: show, [`${path}/departures`]: showDepartures, [HEALTH]: (response) => { health = response; showProblems(); } };
   const jobLists = [new JobList("running", "Running jobs", memberLabel), new JobList("retrying", "Retrying jobs", memberLabel), new JobList("scheduled", "Scheduled jobs", memberLabel)];
   const summary = h("span");
   page.sub.append(...jobLists.map((list) => list.summary), summary);
   page.cleanups.push(() => { for (const table of [offsets, jobs, members, departures, ...jobLists.map((list) => list.table)]) table.close(); });
   const points = [];
   const timeLagPoints = [];
-  page.node.append(h("div", { class: "plots" }, lag.node, timeLag.node), ...jobLists.map((list) => list.node), h("h2", {}, "Partitions"), partitions, h("h2", {}, "Members"), members.node, h("h2", {}, "Recent departures"), departures.node, unknownDepartures);
+  page.node.append(reasons.node, notices.node, h("div", { class: "plots" }, lag.node, timeLag.node), ...jobLists.map((list) => list.node), h("h2", {}, "Partitions"), partitions, h("h2", {}, "Members"), members.node, h("h2", {}, "Recent departures"), departures.node, unknownDepartures);
   let followsJobs = false;
   function show(response) {
     if (response.queue && !followsJobs) {
@@ -69,6 +74,8 @@ export default function group(page) {
       page.follow({ ...handlers, ...Object.fromEntries(jobLists.map((list) => [`${path}/jobs?${list.query}`, (found) => list.set(found)])) }, 2);
     }
     setChildren(page.title, response.group);
+    subject = `group ${response.group}`;
+    showProblems();
     setChildren(summary, stateOf(response) === response.state && [groupState(response.state, response.members.length), " · "], `${plural(response.members.length, response.queue ? "worker" : "member")} · ${response.coordinator === null ? "no coordinator" : `coordinated by broker ${response.coordinator}`}`);
     owners.clear();
     for (const member of response.members) for (const assignment of member.assigned) owners.set(`${assignment.topic_id}:${assignment.partition}`, memberLabel(member));
@@ -77,12 +84,20 @@ export default function group(page) {
     points.push({ at: now, value: response.lag });
     timeLagPoints.push({ at: now, value: lagSeconds(response) === null ? null : lagSeconds(response) * 1000 });
     for (const list of [points, timeLagPoints]) if (list.length > 1000) list.shift();
-    lag.set(points);
-    timeLag.set(timeLagPoints);
+    drawPlots();
     const table = response.queue ? jobs : offsets;
     if (partitions.firstChild !== table.node) partitions.replaceChildren(table.node);
     table.set([...response.offsets, ...(response.uncommitted ?? [])]);
     members.set(response.members.map((member) => ({ ...member, queue: response.queue })));
+  }
+  function drawPlots() {
+    lag.set(points, page.isStale);
+    timeLag.set(timeLagPoints, page.isStale);
+  }
+  function showProblems() {
+    const own = (found = []) => found.filter((reason) => reason.what === subject);
+    reasons.set({ reasons: own(health?.reasons) });
+    notices.set(own(health?.notices));
   }
   function showDepartures(response) {
     departures.set(response.departures ?? []);
@@ -90,5 +105,6 @@ export default function group(page) {
     unknownDepartures.hidden = Boolean(response.departures);
     setChildren(unknownDepartures, response.reason && ["Unknown: ", message(response.reason)]);
   }
+  page.onStatusChange = drawPlots;
   page.follow(handlers, 2);
 }

@@ -10,8 +10,8 @@ const DEAD_LETTER_GROUP = "flyq-dead-letters";
 export default function groups(page) {
   page.head("Groups");
   const countLabel = h("span", { class: "found", "aria-live": "polite" });
-  const search = h("input", { type: "search", class: "search", placeholder: "Search groups  ( / )", "aria-label": "Search groups", on: { input: () => show() } });
-  let all = [];
+  const search = page.searchField("Search groups", show);
+  let all = null;
   let more = false;
   const table = new Table({
     label: "Groups", key: (row) => row.path, sort: { index: 4, descending: true }, empty: "No matching groups. To create one, set group_id on a consumer or run flyq consume -g NAME.",
@@ -20,6 +20,7 @@ export default function groups(page) {
   const queues = new Table({ label: "Queues", key: (row) => row.path, sort: { index: 3, descending: true }, columns: [...GROUP_COLUMNS.slice(0, 3), ...JOB_COLUMNS, TREND_COLUMN] });
   const queueSection = h("div", { hidden: true }, h("h2", {}, "Queues"), queues.node, h("h2", {}, "Consumer groups"));
   function show() {
+    if (!all) return;
     const word = search.value.trim().toLowerCase();
     const rows = all.filter((row) => row.group.toLowerCase().includes(word));
     setChildren(countLabel, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "group")}${more ? " (list truncated to the most active)" : ""}`);

@@ -3,11 +3,10 @@ import { readable } from "../bytes.js";
 import { flyq } from "../command.js";
 import { h, pageUrl, setChildren } from "../dom.js";
 import { count, duration, plural } from "../format.js";
-import { command, loadRecord, recordDetails } from "../record.js";
-import { errorNotice, state } from "../status.js";
+import { command, linkedRecord, recordPanel } from "../record.js";
+import { errorNotice, heldBackNotice, state } from "../status.js";
 import { Table } from "../table.js";
 
-const chosen = { form: "" };
 const idOf = (row) => `${row.partition}:${row.offset}`;
 const typeLabel = (type) => type || "No error recorded";
 const nameLabel = (name) => name || "No name";
@@ -48,28 +47,50 @@ export default function letters(page) {
     ],
   });
 
-  async function toggle(row) {
-    const node = h("div", { class: "letter" });
-    opened = opened?.id === idOf(row) ? null : { id: idOf(row), row, node };
+  function open(id, row = null) {
+    const panel = recordPanel(page, topic, id, close);
+    opened = { id, row, panel, node: h("div", { class: "letter" }, panel), isPlaced: false };
+    page.remember({ record: id });
+  }
+
+  /** Show the open letter below its row. That of a link may have been replayed, or be older than the listed ones. */
+  function place() {
     table.draw();
-    if (!opened) return;
-    try {
-      setChildren(node, recordDetails(await loadRecord(topic, row), chosen, () => toggle(row), flyq("consume", topic, { "-p": row.partition, "-o": row.offset, "-n": 1 })));
-    } catch (error) { setChildren(node, errorNotice(error)); }
+    unlisted.replaceChildren(...(opened.row ? [] : [opened.node]));
+    opened.isPlaced = true;
+    page.enterPanel(opened.panel, close);
+  }
+
+  function close() {
+    const opener = [...opened.node.closest("tr")?.previousSibling.querySelectorAll("button") ?? []].find((button) => button.offsetParent);
+    opened = null;
+    page.remember({ record: null });
+    table.draw();
+    unlisted.replaceChildren();
+    page.leavePanel(opener);
+  }
+
+  function toggle(row) {
+    if (opened?.id === idOf(row)) { close(); return; }
+    open(idOf(row), row);
+    place();
   }
 
   const [limits, replay, shown] = [h("div"), h("div", { class: "replay" }), h("p", { class: "quiet" })];
   const selection = [name !== null && [nameLabel(name), " · "], type !== null && [typeLabel(type), " · "]];
   const heading = h("h2", {}, selection.some(Boolean) ? [selection, h("a", { href: url }, "Show all")] : "Waiting letters");
+  const unlisted = h("div");
   const list = h("div", { class: "letters", hidden: true }, heading, replay, table.node, shown);
+  if (linkedRecord(page)) open(linkedRecord(page));
   page.cleanups.push(() => { errors.close(); table.close(); });
-  page.node.append(limits, h("div", { class: "errors" }, errors.node), list);
+  page.node.append(limits, unlisted, h("div", { class: "errors" }, errors.node), list);
   page.follow({ [`/v1/dead-letters/${encodeURIComponent(topic)}${search({ name, error_type: type })}`]: (response) => {
     const { waiting, more, unavailable, letters: rows } = response;
-    const partial = more || unavailable.length > 0;
+    const partial = more || unavailable.length > 0 || "held_back" in response;
     setChildren(page.sub, state(waiting || partial ? "warn" : "ok", `${partial ? "At least " : ""}${plural(waiting, "letter")} waiting`));
     setChildren(limits,
       unavailable.length > 0 && errorNotice(`${plural(unavailable.length, "partition")} could not be read: ${unavailable[0].reason}`),
+      heldBackNotice(topic, response.held_back),
       more && h("p", { class: "quiet" }, "Only the newest letters are counted. To search all of them, run ", h("code", {}, flyq("dead-letters list", topic))),
       response.failure_types > response.failures.length && h("p", { class: "quiet" }, `The ${response.failures.length} most frequent of ${count(response.failure_types)} errors are shown.`));
     for (const each of [errors, table]) each.setPartial(partial);
@@ -82,8 +103,10 @@ export default function letters(page) {
       h("p", { class: "quiet" }, "Fix the cause first. The command shows a preview and asks before it replays."),
     ]);
     // New letters must not displace the one that is being read.
-    const displaced = opened && response.matching > rows.length && opened.row.timestamp <= rows.at(-1).timestamp && !rows.some((row) => idOf(row) === opened.id);
+    if (opened) opened.row ??= rows.find((row) => idOf(row) === opened.id);
+    const displaced = opened?.row && response.matching > rows.length && opened.row.timestamp <= rows.at(-1).timestamp && !rows.some((row) => idOf(row) === opened.id);
     table.set(displaced ? [...rows, opened.row] : rows);
+    if (opened && !opened.isPlaced) place();
     setChildren(shown, response.matching > rows.length && `The newest ${rows.length} of ${count(response.matching)} are shown.`);
   } }, 5);
 }

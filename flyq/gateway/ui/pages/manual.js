@@ -1,5 +1,6 @@
 // A page of the manual, which the broker serves so that advice can link to it.
 import { h } from "../dom.js";
+import { get } from "../live.js";
 import { blocks } from "../markdown.js";
 
 export default async function manual(page) {
@@ -7,9 +8,8 @@ export default async function manual(page) {
   const article = h("article", { class: "manual" });
   page.node.append(page.errors, article);
   page.follow({}, 5);
-  const response = await fetch(`manual/${parts.map(encodeURIComponent).join("/")}`);
-  if (!response.ok) throw new Error(`The manual's page could not be loaded (HTTP status ${response.status}).`);
-  article.append(h("div", {}, blocks(await response.text(), parts.join("/"))));
+  const text = await page.load(() => get(`manual/${parts.map(encodeURIComponent).join("/")}`, null, (response) => response.text()));
+  article.append(h("div", {}, blocks(text, parts.join("/"))));
   if (!article.isConnected) return; // the user navigated away during loading
   document.title = `${article.querySelector("h1")?.textContent ?? "Manual"} · FlyQ`;
   const section = page.query.get("section");

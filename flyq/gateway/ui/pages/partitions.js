@@ -1,11 +1,11 @@
 // Leaders and replicas by topic and broker.
-import { h, setChildren, pageUrl } from "../dom.js";
+import { h, pageUrl } from "../dom.js";
 import { cells, legend } from "../replicas.js";
-import { problemSummary } from "../status.js";
+import { orUnknown, problemSummary } from "../status.js";
 import { Table } from "../table.js";
 import { MAX_PARTITIONS_PER_RESPONSE, topicsToRequest, topicPicker, summary } from "./topics.js";
 
-export default async function partitions(page) {
+export default function partitions(page) {
   page.head("Partition health", { sub: "Each square shows the state of one partition's replica on a broker." });
   const partitionsByTopic = new Map();
   const slot = h("div");
@@ -13,8 +13,7 @@ export default async function partitions(page) {
   let brokers = "";
   let rows = null;
   let debounceTimer = 0;
-  let lastSummary = null;
-  const { tools, load } = topicPicker(page, (found) => { rows = found; table?.set(rows); });
+  const { tools, changes } = topicPicker(page, (found) => { rows = found; table?.set(rows); });
   const partitionsOf = (row) => partitionsByTopic.get(row.name) ?? [];
   const problemsOf = (row) => partitionsOf(row).flatMap((entry) => entry.problems.map(({ kind, reason }) => ({ kind, reason: `partition ${entry.partition}: ${reason}` })));
 
@@ -25,23 +24,21 @@ export default async function partitions(page) {
       columns: [
         { title: "Topic", wraps: true, of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name), by: (row) => row.name },
         ...ids.map((id) => ({ title: `Broker ${id}`, of: (row) => partitionsOf(row).map((entry) => [entry.leader, entry.replicas, entry.isr]), draw: (_, row) => (row.partitions > MAX_PARTITIONS_PER_RESPONSE ? h("span", { class: "quiet" }, "too many to show") : cells(partitionsOf(row), id)) })),
-        { title: "State", of: (row) => (partitionsByTopic.has(row.name) ? problemsOf(row) : [row.leaderless, row.under_replicated]), draw: (found, row) => (partitionsByTopic.has(row.name) ? problemSummary(found) : summary(found)), by: (row) => row.leaderless * 1e6 + row.under_replicated },
+        { title: "State", of: (row) => !page.isStale && (partitionsByTopic.has(row.name) ? problemsOf(row) : [row.leaderless, row.under_replicated]), draw: orUnknown((found, row) => (partitionsByTopic.has(row.name) ? problemSummary(found) : summary(found))), by: (row) => row.leaderless * 1e6 + row.under_replicated },
       ],
       onVisibleRows: (visibleRows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0); },
     });
-    setChildren(slot, table.node);
+    slot.replaceChildren(table.node);
     if (rows) table.set(rows);
   }
 
   function follow(visibleRows) {
     const names = topicsToRequest(visibleRows);
     page.follow({
-      "/v1/cluster": (cluster) => {
-        const ids = cluster.brokers.map((broker) => broker.broker_id);
+      ...changes,
+      "/v1/brokers": (response) => {
+        const ids = response.brokers.map((broker) => broker.broker_id).sort((a, b) => a - b);
         if (ids.join() !== brokers) { brokers = ids.join(); build(ids); }
-        const currentSummary = `${cluster.topics} ${cluster.partitions} ${cluster.leaderless} ${cluster.under_replicated}`;
-        if (lastSummary !== null && lastSummary !== currentSummary) page.run(load);
-        lastSummary = currentSummary;
       },
       ...(names.length ? { [`/v1/partitions/health?leaders=1&topics=${names.join(",")}`]: (response) => {
         for (const name of names) partitionsByTopic.set(name, []);
@@ -51,8 +48,8 @@ export default async function partitions(page) {
     });
   }
 
+  page.onStatusChange = () => table?.draw();
   page.cleanups.push(() => { clearTimeout(debounceTimer); table?.close(); });
   page.node.append(tools, legend(), h("br"), slot);
   follow([]);
-  await load();
 }

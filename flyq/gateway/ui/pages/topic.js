@@ -4,7 +4,8 @@ import { bytes, formatTime, count, duration, plural } from "../format.js";
 import { GROUP_COLUMNS } from "../lag.js";
 import { get } from "../live.js";
 import { replicas } from "../replicas.js";
-import { definitionList, notice, errorNotice, state, problemSummary } from "../status.js";
+import { hidden } from "../session.js";
+import { definitionList, notice, errorNotice, orUnknown, state, problemSummary } from "../status.js";
 import { Table, withTier } from "../table.js";
 
 /** An index that lags by less than this is still catching up, so its single gap is not reported. */
@@ -36,14 +37,14 @@ const INDEXES = [
 ];
 
 /** Details of one partition, loaded on demand. */
-async function details(node, entry) {
+async function details(page, node, entry) {
   const path = `/v1/topics/${encodeURIComponent(entry.topic)}`;
   const from = entry.partition ? `&after=${encodeURIComponent(`${entry.topic}:${entry.partition - 1}`)}` : "";
   try {
-    const [logs, indexes] = await Promise.all([
+    const [logs, indexes] = await page.load(() => Promise.all([
       get(`${path}/partitions?segments=1${from}`),
       get(`${path}/indexes?${entry.leader === null ? "" : `broker=${entry.leader}`}${from}`),
-    ]);
+    ]));
     const log = logs.partitions.find((row) => row.partition === entry.partition);
     if (log?.error) throw new Error(log.error.message);
     const segments = new Table({ label: "Segments", columns: SEGMENTS, key: (row) => row.base_offset });
@@ -60,7 +61,7 @@ async function details(node, entry) {
 
 /** The topic's groups. They are polled, because the list can span pages and costs a fetch per partition. */
 function groupsOf(page, path) {
-  const table = new Table({ label: "Groups", key: (row) => row.path, columns: GROUP_COLUMNS, empty: "No group consumes this topic." });
+  const table = new Table({ label: "Groups", key: (row) => row.path, columns: GROUP_COLUMNS, empty: `No group ${hidden.has("group") ? "that you may see " : ""}consumes this topic.` });
   const failure = h("div");
   let loading = false;
   async function load() {
@@ -75,8 +76,10 @@ function groupsOf(page, path) {
         after = response.next_page; // already percent-encoded
       } while (after);
       table.set(rows);
+      table.node.classList.remove("stale");
       setChildren(failure);
     } catch (error) {
+      table.node.classList.add("stale");
       setChildren(failure, errorNotice(error));
     }
     loading = false;
@@ -103,8 +106,9 @@ export default async function topic(page) {
     if (!open.delete(partition)) {
       const node = h("div", {}, notice("Loading"));
       open.set(partition, node);
-      details(node, rows.find((row) => row.partition === partition));
+      details(page, node, rows.find((row) => row.partition === partition));
     }
+    page.remember({ open: [...open.keys()].join() });
     table.draw();
   };
   const followerLags = (row) => row.followers.map((entry) => [entry.broker_id, entry.lag_records, entry.caught_up_ms]);
@@ -112,7 +116,7 @@ export default async function topic(page) {
     label: "Partitions", key: (row) => row.partition, open: (row) => open.get(row.partition),
     onVisibleRows: (visibleRows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0); },
     columns: [
-      { title: "Partition", of: (row) => [row.partition, open.has(row.partition)], draw: ([partition, expanded]) => h("button", { type: "button", class: "plain", "aria-expanded": String(expanded), title: "Segments and indexes", on: { click: () => toggle(partition) } }, `${expanded ? "\u25be" : "\u25b8"} ${partition}`), by: (row) => row.partition },
+      { title: "Partition", of: (row) => [row.partition, open.has(row.partition)], draw: ([partition, expanded]) => h("button", { type: "button", class: "plain", "aria-expanded": String(expanded), title: "Segments and indexes", on: { click: () => { toggle(partition); table.focus(table.rows.findIndex((row) => row.partition === partition)); } } }, `${expanded ? "\u25be" : "\u25b8"} ${partition}`), by: (row) => row.partition },
       { title: "Replicas", of: (row) => [row.leader, row.replicas, row.isr], draw: (_, row) => replicas(row) },
       { title: "Epoch", numeric: true, hideIfNarrow: true, of: (row) => row.leader_epoch },
       { title: "Start offset", numeric: true, hideIfNarrow: true, of: (row) => [logOf(row)?.watermarks.low ?? null, logOf(row)?.local_start_offset], draw: withTier(count, "local") },
@@ -125,10 +129,11 @@ export default async function topic(page) {
       { title: "Size", numeric: true, of: (row) => [logOf(row)?.size ?? null, logOf(row)?.remote_size], draw: withTier(bytes, "remote"), by: (row) => logOf(row)?.size ?? 0 },
       { title: "Segments", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.segment_count ?? null) },
       { title: "Index / MiB", numeric: true, hideIfNarrow: true, of: (row) => (logOf(row) ? logOf(row).index.entries_per_mib.toFixed(0) : "–") },
-      { title: "State", of: (row) => row.problems, draw: problemSummary },
+      { title: "State", of: (row) => !page.isStale && row.problems, draw: orUnknown(problemSummary) },
     ],
   });
   const settings = h("div");
+  page.onStatusChange = () => table.draw();
   page.cleanups.push(() => { clearTimeout(debounceTimer); table.close(); });
   page.node.append(table.node, h("h2", {}, "Groups"), groupsOf(page, path), h("h2", {}, "Settings"), settings);
   const sum = (field) => [...logs.values()].reduce((total, log) => total + field(log), 0);
@@ -149,9 +154,11 @@ export default async function topic(page) {
       },
     });
   }
-  const { configs, readable_configs: readable, partitions } = await get(path);
-  rows.push(...partitions.map((entry) => ({ topic: name, followers: [], problems: [], high_watermark: -1, ...entry })));
+  const { configs, readable_configs: readable, partitions } = await page.load(() => get(path));
+  rows.push(...partitions.map((entry) => ({ topic: name, followers: [], problems: null, high_watermark: -1, ...entry })));
   table.set(rows);
+  const linked = page.query.get("open")?.split(",") ?? [];
+  for (const { partition } of rows) if (linked.includes(String(partition))) toggle(partition);
   const entries = Object.entries(configs);
   const overridden = entries.filter(([, entry]) => entry.origin !== "default");
   const line = ([key, entry]) => [h("code", {}, key), [entry.value || "–", key in readable && ` (${readable[key]})`, entry.origin !== "default" && h("span", { class: "quiet" }, ` · ${entry.origin}`)]];

@@ -2,12 +2,16 @@
 import { h, setChildren, pageUrl } from "../dom.js";
 import { bytes, bytesPerSecond, count, plural } from "../format.js";
 import { getAll } from "../live.js";
-import { state } from "../status.js";
+import { hidden } from "../session.js";
+import { orUnknown, state } from "../status.js";
 import { Table, withTier } from "../table.js";
 
 export const MAX_TOPICS_PER_REQUEST = 60;
 /** The number of partitions that always fits into one response. */
 export const MAX_PARTITIONS_PER_RESPONSE = 450;
+/** A rate is the average over this time, so it is zero once producers have stopped for as long. */
+const RATE_MS = 7000;
+const MIN_RATE_MS = 1000;
 
 /** Choose the topic names for one request, within the limits on response size and URL length. */
 export function topicsToRequest(rows) {
@@ -21,23 +25,33 @@ export function topicsToRequest(rows) {
   }).map((row) => row.name);
 }
 
-/** Search and filter controls for topics. `onFilter(rows)` receives the matching topics. */
-export function topicPicker(page, onFilter, { problems = false } = {}) {
+/** Search and filter controls for topics. `onFilter(rows)` receives the matching topics, and `changes` are handlers that keep them current. */
+export function topicPicker(page, onFilter) {
   const countLabel = h("span", { class: "found", "aria-live": "polite" });
-  const search = h("input", { type: "search", class: "search", placeholder: "Search topics  ( / )", "aria-label": "Search topics", value: page.query.get("q") ?? "", on: { input: () => show() } });
-  const problemsOnly = h("input", { type: "checkbox", checked: problems || page.query.has("problems"), on: { change: () => show() } });
-  const internal = h("input", { type: "checkbox", on: { change: () => show() } });
-  let all = [];
+  const search = page.searchField("Search topics", show);
+  const checkbox = (name) => h("input", { type: "checkbox", checked: page.query.has(name), on: { change: ({ target }) => { page.remember({ [name]: target.checked }); show(); } } });
+  const [problemsOnly, internal] = [checkbox("problems"), checkbox("internal")];
+  let all = null;
   const hasProblems = (row) => row.leaderless + row.under_replicated > 0;
   function show() {
+    if (!all) return;
     const words = search.value.trim().toLowerCase().split(/\s+/);
     const rows = all.filter((row) => words.every((word) => row.name.toLowerCase().includes(word)) && (!problemsOnly.checked || hasProblems(row)) && (internal.checked || row.name !== "__consumer_offsets"));
     setChildren(countLabel, rows.length === all.length ? plural(all.length, "topic") : `${count(rows.length)} of ${plural(all.length, "topic")}`);
     onFilter(rows);
   }
   const tools = h("div", { class: "tools" }, search, h("label", {}, problemsOnly, "With problems"), h("label", {}, internal, "Show internal topics"), countLabel);
-  const load = async () => { all = await getAll("/v1/topics", "topics"); show(); };
-  return { tools, load };
+  const load = async () => { all = await page.load(() => getAll("/v1/topics", "topics")); show(); };
+  let lastSummary = null;
+  function loadIfChanged(summary) {
+    if (summary !== lastSummary) page.run(load);
+    lastSummary = summary;
+  }
+  // The cluster's totals are much smaller than the list.
+  const changes = hidden.has("cluster")
+    ? { "/v1/topics": (response) => loadIfChanged(JSON.stringify(response)) }
+    : { "/v1/cluster": (cluster) => loadIfChanged(`${cluster.topics} ${cluster.partitions} ${cluster.leaderless} ${cluster.under_replicated}`) };
+  return { tools, changes };
 }
 
 /** A status badge from a topic's counts of leaderless and under-replicated partitions. */
@@ -54,7 +68,7 @@ class Sizes {
     const now = performance.now();
     const sums = new Map();
     for (const entry of partitions) {
-      const sum = sums.get(entry.topic) ?? { records: 0, size: 0, localRecords: 0, end: 0, at: now };
+      const sum = sums.get(entry.topic) ?? { records: 0, size: 0, localRecords: 0, end: 0 };
       sum.records += Math.max(0, entry.watermarks.high - entry.watermarks.low);
       sum.end += Math.max(0, entry.watermarks.log_end);
       sum.size += entry.size;
@@ -64,19 +78,19 @@ class Sizes {
     }
     for (const { topic } of partitions.filter((entry) => entry.error)) { sums.delete(topic); this.known.delete(topic); }
     for (const [topic, sum] of sums) {
-      const before = this.known.get(topic);
-      const written = before ? Math.max(0, sum.end - before.end) / (now - before.at) * 1000 : null;
+      const ends = (this.known.get(topic)?.ends ?? []).filter(({ at }) => now - at < RATE_MS);
+      const written = now - ends[0]?.at > MIN_RATE_MS ? Math.max(0, sum.end - ends[0].end) / (now - ends[0].at) * 1000 : null;
       const speed = written === null ? null : written * (sum.localRecords ? sum.size / sum.localRecords : 0);
-      this.known.set(topic, { ...sum, speed: before?.speed != null && speed !== null ? before.speed * 0.6 + speed * 0.4 : speed });
+      this.known.set(topic, { ...sum, speed, ends: [...ends, { at: now, end: sum.end }] });
     }
   }
 }
 
-export default async function topics(page) {
+export default function topics(page) {
   page.head("Topics");
   const sizes = new Sizes();
   const sizeField = (field) => (row) => sizes.known.get(row.name)?.[field] ?? null;
-  const { tools, load } = topicPicker(page, (rows) => table.set(rows));
+  const { tools, changes } = topicPicker(page, (rows) => table.set(rows));
   let debounceTimer = 0;
   const table = new Table({
     label: "Topics", key: (row) => row.name, empty: "No matching topics. To create one: flyq admin topics create NAME",
@@ -84,27 +98,22 @@ export default async function topics(page) {
       { title: "Topic", wraps: true, of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name), by: (row) => row.name },
       { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
       { title: "Replicas", numeric: true, hideIfNarrow: true, of: (row) => row.replicas, by: (row) => row.replicas },
-      { title: "State", of: (row) => [row.leaderless, row.under_replicated], draw: summary, by: (row) => row.leaderless * 1e6 + row.under_replicated },
+      { title: "State", of: (row) => !page.isStale && [row.leaderless, row.under_replicated], draw: orUnknown(summary), by: (row) => row.leaderless * 1e6 + row.under_replicated },
       { title: "Offsets", numeric: true, hideIfNarrow: true, of: (row) => count(sizeField("records")(row)) },
       { title: "Size", numeric: true, of: (row) => [sizeField("size")(row), sizes.known.get(row.name)?.remote], draw: withTier(bytes, "remote") },
-      { title: "Bytes in", numeric: true, of: (row) => bytesPerSecond(sizeField("speed")(row)) },
+      { title: "Bytes in", numeric: true, of: (row) => (page.isStale ? "unknown" : bytesPerSecond(sizeField("speed")(row))) },
     ],
     onVisibleRows: (rows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(rows), debounceTimer ? 120 : 0); },
   });
-  let lastSummary = null;
+  page.onStatusChange = () => table.draw();
   const follow = (rows) => {
     const names = topicsToRequest(rows);
     page.follow({
-      "/v1/cluster": (cluster) => {
-        const currentSummary = `${cluster.topics} ${cluster.partitions} ${cluster.leaderless} ${cluster.under_replicated}`;
-        if (lastSummary !== null && lastSummary !== currentSummary) page.run(load);
-        lastSummary = currentSummary;
-      },
+      ...changes,
       ...(names.length ? { [`/v1/partitions?topics=${names.join(",")}`]: (response) => { sizes.add(response.partitions); table.draw(); } } : {}),
     }, 2);
   };
   page.cleanups.push(() => { clearTimeout(debounceTimer); table.close(); });
   page.node.append(tools, table.node);
-  await load();
-  if (!table.rows.length) follow([]);
+  follow([]);
 }

@@ -2,6 +2,8 @@
 import { abortCommand } from "../command.js";
 import { h, setChildren, pageUrl } from "../dom.js";
 import { count, duration, plural } from "../format.js";
+import { SelectedRow } from "../selected.js";
+import { hidden } from "../session.js";
 import { definitionList, state } from "../status.js";
 import { Table } from "../table.js";
 
@@ -21,8 +23,8 @@ function badge([name, problems]) {
   return state(kind, problems.length ? `${name}, overdue` : name, problems.map((problem) => problem.reason).join("\n"));
 }
 
-function details(row) {
-  if (!row) return h("p", { class: "notice" }, "The selected transaction has ended.");
+function details(row, isPartial) {
+  if (!row) return h("p", { class: "notice" }, isPartial ? "The selected transaction is not in this incomplete list." : "The selected transaction has ended.");
   const unmarked = row.partitions.filter((entry) => entry.awaits_marker);
   return [
     h("h2", {}, row.transactional_id),
@@ -39,15 +41,14 @@ function details(row) {
 export default function transactions(page) {
   page.head("Transactions", { sub: "Consumers of a partition wait at the first record of its oldest unfinished transaction." });
   const countLabel = h("span", { class: "found", "aria-live": "polite" });
-  const search = h("input", { type: "search", class: "search", placeholder: "Search IDs or partitions  ( / )", "aria-label": "Search transactions", value: page.query.get("search"), on: { input: () => show() } });
-  const panel = h("div", { class: "transaction" });
-  let all = [];
+  const search = page.searchField("Search transactions", show, { name: "search", placeholder: "Search IDs or partitions" });
+  const panel = new SelectedRow(page, "transaction", (id) => details(all.find((row) => row.transactional_id === id), more || hidden.has("transactional_id")));
+  let all = null;
   let more = false;
-  let selected = null;
   const table = new Table({
     label: "Transactions", key: (row) => row.path, sort: { index: 2, descending: true }, empty: "No unfinished transactions match.",
     columns: [
-      { title: "ID", wraps: true, of: (row) => row.transactional_id, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: () => { selected = row.path; show(); panel.scrollIntoView({ block: "nearest" }); } } }, name), by: (row) => row.transactional_id },
+      { title: "ID", wraps: true, of: (row) => row.transactional_id, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: (event) => panel.select(row.transactional_id, event.currentTarget) } }, name), by: (row) => row.transactional_id },
       { title: "State", of: (row) => [row.state, row.problems], draw: badge, by: (row) => row.state },
       { title: "Open for", numeric: true, of: (row) => duration(row.age_ms), by: (row) => Math.max(row.age_ms ?? 0, row.unmarked_ms ?? 0) },
       { title: "Timeout", numeric: true, hideIfNarrow: true, of: (row) => duration(row.timeout_ms) },
@@ -56,14 +57,15 @@ export default function transactions(page) {
     ],
   });
   function show() {
+    if (!all) return;
     const word = search.value.trim().toLowerCase();
     const rows = all.filter((row) => [row.transactional_id, ...row.partitions.map(partitionName)].some((text) => text.toLowerCase().includes(word)));
     setChildren(countLabel, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "transaction")}${more ? " (list truncated)" : ""}`);
     table.setPartial(more);
     table.set(rows);
-    setChildren(panel, selected && details(all.find((row) => row.path === selected)));
+    panel.draw();
   }
   page.cleanups.push(() => table.close());
-  page.node.append(h("div", { class: "tools" }, search, countLabel), table.node, panel);
+  page.node.append(h("div", { class: "tools" }, search, countLabel), table.node, panel.node);
   page.follow({ "/v1/transactions": (response) => { all = response.transactions; more = Boolean(response.next_page); show(); } }, 2);
 }

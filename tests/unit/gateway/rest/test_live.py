@@ -75,6 +75,15 @@ async def test_responses_are_streamed_when_they_change(server: Any) -> None:
     reader.writer.close()
 
 
+@pytest.mark.usefixtures("quick")
+async def test_an_unchanged_response_can_be_confirmed(server: Any) -> None:
+    server.respond = lambda request: topics(1)
+    reader = await Reader.open(server, "path=/v1/topics&confirm=1")
+    assert len((await reader.event())[1]["topics"]) == 1
+    assert await reader.event() == ("0", None)
+    reader.writer.close()
+
+
 async def test_errors_match_those_of_a_get(server: Any) -> None:
     reader = await Reader.open(server, "path=/v1/nothing")
     assert (await reader.event())[1]["error"]["name"] == "InvalidRequest"

@@ -17,7 +17,7 @@ from flyq.model.security import (
     resource_name,
 )
 from flyq.security.authz import authorizer as authorizer_module
-from flyq.security.authz.authorizer import Authorizer, allows_on_any_resource, decide
+from flyq.security.authz.authorizer import Authorizer, allows_on_any_resource, allows_on_every_resource, decide
 
 TOPIC, GROUP = ResourceKind.TOPIC, ResourceKind.GROUP
 READ, WRITE, DESCRIBE = Operation.READ, Operation.WRITE, Operation.DESCRIBE
@@ -98,6 +98,20 @@ def test_permission_on_any_resource() -> None:
     assert allows_on_any_resource(NO_SECURITY, ANONYMOUS, WRITE, TOPIC)
     none = view(Acl(ANN, WRITE, TOPIC, "orders"), Acl(ANN, Operation.ALL, TOPIC, "*", allow=False))
     assert not allows_on_any_resource(none, ANN, WRITE, TOPIC)
+
+
+@pytest.mark.parametrize(
+    ("acls", "expected"),
+    [
+        ([Acl(ANN, READ, TOPIC, "*")], True),
+        ([Acl("User:*", DESCRIBE, ResourceKind.ALL, "*")], True),
+        ([Acl(ANN, READ, TOPIC, "*"), Acl(ANN, READ, TOPIC, "payroll", allow=False)], True),
+        ([Acl(ANN, READ, TOPIC, "*"), Acl("User:*", Operation.ALL, TOPIC, "payroll", allow=False)], False),
+        ([Acl(ANN, READ, TOPIC, "shop.", prefix=True), Acl(ANN, READ, GROUP, "*")], False),
+    ],
+)
+def test_permission_on_every_resource(acls: list[Acl], expected: bool) -> None:
+    assert allows_on_every_resource(view(*acls), ANN, DESCRIBE, TOPIC) is expected
 
 
 def test_a_changed_acl_takes_effect_at_once(monkeypatch: pytest.MonkeyPatch) -> None:

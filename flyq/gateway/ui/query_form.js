@@ -1,0 +1,138 @@
+// The form that searches a topic's records.
+import { displayedBytes } from "./bytes.js";
+import { flyq } from "./command.js";
+import { h } from "./dom.js";
+import { TIME_ZONE, formatTime } from "./format.js";
+import { Search } from "./search.js";
+
+export const PAGE_SIZE = 50;
+const PREVIEW_BYTES = 400;
+const START_MODES = { newest: "Newest first", start: "From the start", offset: "From an offset", time: "From a time", index: "By index" };
+
+const field = (title, input, kind = "") => h("label", { class: kind }, title, input);
+const options = (entries, value) => entries.map(([key, title]) => h("option", { value: key, selected: String(key) === String(value) }, title));
+
+/** Parse the time of a link. One without a zone would mean something else to each reader, so it is NaN. */
+const parseInstant = (text) => (/(Z|[+-]\d\d:\d\d)$/.test(text) ? Date.parse(text) : NaN);
+
+/** The search form, and the request and shell command that correspond to it. */
+export class QueryForm {
+  constructor(topic, query, info) {
+    const given = (name, value = "") => query.get(name) ?? value;
+    const indexes = (info.configs["index.secondary"]?.value ?? "").split(",").map((item) => item.trim()).filter(Boolean);
+    const partitions = info.partitions.map((item) => item.partition);
+    this.topic = topic;
+    this.partitionCount = partitions.length;
+    this.show = h("select", {}, options(Object.entries(START_MODES).filter(([name]) => name !== "index" || indexes.length), given("show", query.has("from") ? "offset" : "newest")));
+    this.partition = h("select", {}, options([["", "All"], ...partitions.map((item) => [item, item])], given("partition")));
+    this.offset = h("input", { type: "number", min: 0, step: 1, value: given("from", "0") });
+    // The instant is kept apart from the field, because a local time repeats when the clocks go back.
+    this.instant = query.has("time") ? parseInstant(given("time")) : Math.floor(Date.now() / 1000 - 600) * 1000;
+    this.time = h("input", { type: "datetime-local", step: 1, value: this.instant >= 0 ? formatTime(this.instant, { full: true }) : "" });
+    this.initialTime = this.time.value;
+    this.uncommitted = h("input", { type: "checkbox", checked: query.has("uncommitted") });
+    this.index = h("select", {}, options(indexes.map((item) => [item, item]), given("field")));
+    this.found = h("input", { value: given("is"), placeholder: "value or prefix*" });
+    this.key = h("input", { value: given("key"), placeholder: "any" });
+    this.header = h("input", { value: given("header"), placeholder: "name=value" });
+    this.value = h("input", { value: given("value"), placeholder: "any" });
+    this.fields = {
+      offset: [field("Offset", this.offset)], time: [field(`Time in ${TIME_ZONE}`, this.time)],
+      index: [field("Index", this.index), field("Value", this.found, "wide")],
+    };
+    this.filters = [field("Key is", this.key, "wide"), field("Header", this.header, "wide"), field("Value contains", this.value, "wide")];
+  }
+
+  get kind() { return this.show.value; }
+
+  get backwards() { return this.kind === "newest"; }
+
+  get startMs() { return this.time.value && this.time.value === this.initialTime ? this.instant : new Date(this.time.value).getTime(); }
+
+  get isolation() { return this.uncommitted.checked ? "read_uncommitted" : ""; }
+
+  /** The reason why the form cannot be searched, or null. */
+  get problem() {
+    if (this.kind === "time" && !(this.startMs >= 0)) return "Enter a complete date and time, from 1970 on.";
+    const texts = this.kind === "index" ? [this.found] : [this.key, this.header, this.value];
+    return texts.some((input) => input.value.includes("\u2026 (cut; ")) ? "This text was cut for display. Open the record to copy all of it." : null;
+  }
+
+  form(run, more) {
+    const uncommitted = h("label", { class: "check", title: "Also read the records of open and aborted transactions" }, this.uncommitted, "Uncommitted");
+    const parts = Object.values(this.fields).flat();
+    const updateVisibility = () => {
+      for (const part of parts) part.hidden = !(this.fields[this.kind] ?? []).includes(part);
+      for (const part of this.filters) part.hidden = this.kind === "index";
+    };
+    this.show.addEventListener("change", updateVisibility);
+    updateVisibility();
+    return h("form", { class: "form", on: { submit: (event) => { event.preventDefault(); run(); } } },
+      field("Show", this.show), field("Partition", this.partition), parts, this.filters, uncommitted, h("button", { class: "button main", type: "submit" }, "Show"), more);
+  }
+
+  selectNewest() {
+    this.show.value = "newest";
+    this.show.dispatchEvent(new Event("change"));
+  }
+
+  /** Return a search for the current values. Later edits of the form do not affect it. */
+  search() {
+    const path = `/v1/topics/${encodeURIComponent(this.topic)}/${this.kind === "index" ? "lookup" : "records"}`;
+    const partition = this.partition.value === "" ? null : Number(this.partition.value);
+    return new Search({ path, parameters: this.parameters(), partition }, this.partitionCount, PAGE_SIZE);
+  }
+
+  parameters() {
+    const query = new URLSearchParams({ limit: PAGE_SIZE });
+    const set = (name, value) => value !== "" && value !== null && query.set(name, value);
+    set("isolation_level", this.isolation);
+    if (this.kind === "index") {
+      const text = this.found.value;
+      const prefix = text.endsWith("*") && !text.endsWith("\\*");
+      set("field", this.index.value);
+      query.set("value", prefix ? text.slice(0, -1) : text.replace(/\\\*$/, "*"));
+      set("value_hex", displayedBytes(query.get("value")));
+      if (prefix) query.set("prefix", "1");
+      return query;
+    }
+    set("dead_letters", 1);
+    set("cut", PREVIEW_BYTES);
+    set("key", this.key.value);
+    set("header", this.header.value);
+    set("value", this.value.value);
+    set("key_hex", displayedBytes(this.key.value));
+    set("header_hex", displayedBytes(/^[^=]+=(.*)/.exec(this.header.value)?.[1] ?? ""));
+    set("value_hex", displayedBytes(this.value.value));
+    if (this.backwards) query.set("backwards", "1");
+    else query.set("from", { start: "start", offset: this.offset.value || "0", time: `@${this.startMs}` }[this.kind]);
+    return query;
+  }
+
+  /** Return the command that prints the `shown` records, then notes on how it differs. `ranges` has each partition's offsets. */
+  command(shown, ranges) {
+    const filters = { "--key": this.key.value, "--header": this.header.value, "--isolation-level": this.isolation };
+    const partition = this.partition.value;
+    if (this.kind === "index") return [flyq("consume", this.topic, { "-p": partition, "--where": `${this.index.value.replace(":", ".")}=${this.found.value}`, "--order": "newest", "--isolation-level": this.isolation })];
+    const valueWarning = this.value.value && "The command cannot filter by value; pipe its output to grep. ";
+    if (this.backwards && !valueWarning) return [flyq("tail", this.topic, { "-n": Math.max(PAGE_SIZE, shown), "-p": partition, ...filters })];
+    const offset = Number(this.offset.value);
+    const existing = this.kind === "offset" ? ranges.filter((item) => item.low <= offset) : [];
+    const omitsPartitions = existing.length > 0 && existing.length < ranges.length;
+    const start = { offset: existing.length ? offset : "start", time: `@${this.startMs}` }[this.kind] ?? "start";
+    return [
+      flyq("consume", this.topic, { "-p": omitsPartitions ? existing.map((item) => item.partition).join(",") : partition, "-o": start, ...filters, "-e": true }),
+      valueWarning, omitsPartitions && "Partitions that start after this offset are omitted.",
+    ];
+  }
+
+  /** Return every parameter of the page's URL. Those that do not apply are empty. */
+  urlParameters() {
+    const only = (kind, value) => (this.kind === kind ? value : "");
+    return {
+      show: this.backwards ? "" : this.kind, partition: this.partition.value, from: only("offset", this.offset.value),
+      time: this.kind === "time" && new Date(this.startMs).toISOString().replace(".000", ""), field: only("index", this.index.value), is: only("index", this.found.value),
+      key: this.key.value, header: this.header.value, value: this.value.value, uncommitted: this.uncommitted.checked,
+    };
+  }
+}
