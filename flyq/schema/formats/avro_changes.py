@@ -35,7 +35,7 @@ def problems(reader: schema.Schema, writer: schema.Schema) -> list[str]:
     checker = _Checker()
     try:
         result = checker.get_compatibility(reader, writer)
-    except AvroException as error:
+    except (AvroException, TypeError) as error:
         raise InvalidSchema(cause(error)) from None
     if not _failed(result):
         return []
@@ -49,6 +49,9 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
 
     def calculate_compatibility(self, reader: Any, writer: Any, location: list[str]) -> SchemaCompatibilityResult:
         if _changes_meaning(reader, writer):
+            return compatibility.type_mismatch(reader, writer, location)
+        # The library accepts any compatible branch of a union, but readers choose one by its name alone.
+        if any(_failed(self.get_compatibility(branch, writer)) for branch in _branches_for(reader, writer)):
             return compatibility.type_mismatch(reader, writer, location)
         return super().calculate_compatibility(reader, writer, location)
 
@@ -67,11 +70,28 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
             if not field.has_default:
                 self.reasons.append(f"{where} has no default, and the records lack it")
             return bool(field.has_default)
+        rivals = [each for each in record.fields if written.name in _names(each)]
+        if len(rivals) > 1 or len(_names(field) & writer.fields_dict.keys()) > 1:
+            self.reasons.append(f"{where} is ambiguous, because an alias is also the name or alias of another field")
+            return False
         known = len(self.reasons)
         result = self.get_compatibility(field.type, written.type)
         if _failed(result) and len(self.reasons) == known:  # otherwise, a field within it is the cause
             self.reasons.append(f"{where}: {_mismatch(field.type, written.type, result)}")
         return not _failed(result)
+
+
+def _names(field: Any) -> set[str]:
+    return {field.name, *(field.props.get("aliases") or ())}
+
+
+def _branches_for(reader: Any, writer: Any) -> list[Any]:
+    """Return the branches of a union that a reader may choose for a named type."""
+    if reader.type != "union" or not isinstance(writer, schema.NamedSchema):
+        return []
+    branches = [each for each in reader.schemas if each.type == writer.type]
+    exact = [each for each in branches if each.fullname == writer.fullname]
+    return exact or [each for each in branches if writer.name in {name.rpartition(".")[2] for name in _names(each)}]
 
 
 def _failed(result: SchemaCompatibilityResult) -> bool:
