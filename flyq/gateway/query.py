@@ -25,6 +25,7 @@ PARAMETERS = {
     "/v1/live": "path every confirm",
     "/v1/partitions": "after topics segments",
     "/v1/partitions/health": f"{_HEALTH} topics",
+    "/v1/subjects": "prefix",
     "/v1/topics": "after",
     "/v1/topics/{name}/groups": "after",
     "/v1/topics/{name}/indexes": "after broker",

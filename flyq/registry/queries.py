@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 from typing import Any
 
 from flyq.model.messages.registry import LATEST, DescribeSchemasRequest, Query
@@ -61,10 +62,22 @@ def listing(state: RegistryState, request: DescribeSchemasRequest, visible: Visi
         names = sorted(name for name in state.subjects if name.startswith(request.prefix) and visible(name))
         if request.query is Query.SUBJECTS:
             items = [name for name in names if _is_listed(state, name, request)]
+        elif request.query is Query.SUMMARIES:
+            summaries = (_summary(state, name, found) for name in names if (found := state.versions(name)))
+            items = list(islice(summaries, None if request.limit is None else request.offset + request.limit))
         else:
             start = -1 if request.latest_only else 0
             items = [version for name in names for version in state.versions(name, deleted=deleted)[start:]]
     return items[request.offset :][: request.limit]
+
+
+def _summary(state: RegistryState, subject: str, versions: list[Version]) -> dict[str, Any]:
+    return {
+        "subject": subject,
+        "type": versions[-1].schema_type,
+        "versions": [it.version for it in versions],
+        "compatibility": state.config(subject).compatibility_level,
+    }
 
 
 def _position(version: Version) -> tuple[str, int]:

@@ -18,7 +18,7 @@ from flyq.gateway.rest.transactions import RestTransactions
 from flyq.host.clock import stopwatch
 from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting, merge_waiting
-from flyq.model.errors import FlyqError, NotAuthorized
+from flyq.model.errors import FlyqError
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
@@ -205,11 +205,7 @@ class RestCluster:
         message = h.DescribeHistoryRequest(**sections)
         if "last" in request.query:
             message.last_ms = 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS)
-        histories = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
-        denials = [response for response in histories.values() if isinstance(response, NotAuthorized)]
-        if denials and not _available(histories):
-            raise denials[0]
-        return histories
+        return await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
 
     async def history(self, request: web.Request) -> web.Response:
         """Report the last 15 minutes of samples from each broker that responds, or only the `?last=` seconds."""

@@ -17,6 +17,7 @@ from flyq.gateway.rest.dead_letters import RestDeadLetters
 from flyq.gateway.rest.groups import RestGroups
 from flyq.gateway.rest.lookup import RestLookup
 from flyq.gateway.rest.records import RestRecords
+from flyq.gateway.rest.subjects import subject_routes
 from flyq.gateway.rest.transactions import RestTransactions
 from flyq.model.errors import FlyqError, InvalidRequest, NotLeader, error_from_code
 from flyq.model.limits import MAX_TOPICS_PER_REQUEST
@@ -61,6 +62,7 @@ class Rest:
             web.get("/v1/partitions/health", self.partitions_health),
             web.get("/v1/compaction", self.compaction),
             web.get("/v1/brokers", self.brokers),
+            *subject_routes(self._dispatcher),
             *(route for part in self._parts for route in part.routes()),
         ]
 

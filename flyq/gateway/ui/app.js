@@ -16,6 +16,8 @@ import manual from "./pages/manual.js";
 import messages from "./pages/messages.js";
 import overview from "./pages/overview.js";
 import partitions from "./pages/partitions.js";
+import schemas from "./pages/schemas.js";
+import subject from "./pages/subject.js";
 import topic from "./pages/topic.js";
 import topics from "./pages/topics.js";
 import transactions from "./pages/transactions.js";
@@ -29,6 +31,7 @@ const PAGES = [
   { path: "topics", title: "Topics", show: topics, lists: ["topic"], detail: { show: topic, lists: ["group"] } },
   { path: "partitions", title: "Partition health", show: partitions, lists: ["topic"] },
   { path: "messages", title: "Messages", show: messages, lists: ["topic"], detail: { show: messages } },
+  { path: "schemas", title: "Schemas", show: schemas, lists: ["subject"], detail: { show: subject } },
   { path: "groups", title: "Groups", show: groups, lists: ["group"], detail: { show: group } },
   { path: "clients", title: "Clients", show: clients, needsCluster: true },
   { path: "dead-letters", title: "Dead letters", show: deadLetters, needsCluster: true, detail: { show: letters } },

@@ -24,10 +24,10 @@ export async function get(path, signal = null, read = (response) => response.jso
   } catch {
     throw Object.assign(new Error("The broker did not respond."), { isTransient: true });
   }
-  // A proxy's error page is not JSON.
-  const { error } = await response.json().catch(() => ({}));
+  // A proxy's error page is not JSON, and the registry's errors have only a message and a number.
+  const { error, message } = await response.json().catch(() => ({}));
   const { status } = response;
-  throw Object.assign(new Error(error?.message ?? `The request failed with HTTP status ${status}.`), { name: error?.name ?? "Error", status, isFromBroker: Boolean(error?.name), isTransient: error?.retriable ?? status >= 500 });
+  throw Object.assign(new Error(error?.message ?? message ?? `The request failed with HTTP status ${status}.`), { name: error?.name ?? (message && status === 403 ? "NotAuthorized" : "Error"), status, isFromBroker: Boolean(error?.name), isTransient: error?.retriable ?? status >= 500 });
 }
 
 /** Fetch all pages of a list. `key` is the response field that holds the items. */

@@ -4,12 +4,12 @@ import { get, pause } from "./live.js";
 
 const CREDENTIALS = { password: "a password", token: "a token", certificate: "a certificate", oauth: "single sign-on" };
 const REFUSALS = ["NotAuthorized", "AuthenticationFailed"];
-const KINDS = { topic: "topics", group: "groups", transactional_id: "transactions" };
+const KINDS = { topic: "topics", group: "groups", transactional_id: "transactions", subject: "subjects" };
 /** An open stream outlives a logout in another tab, so only a new request can notice it. */
 const CHECK_MS = 3000;
 
 export const sessionLine = h("div", { class: "line session", hidden: true });
-/** The kinds of resources of which the user may not see all: cluster, topic, group and transactional_id. */
+/** The kinds of resources of which the user may not see all: cluster, topic, group, transactional_id and subject. */
 export const hidden = new Set();
 let shownAccess = null;
 let isLeaving = false;
@@ -31,6 +31,7 @@ export async function showSession() {
   const access = JSON.stringify([session.user, session.hidden]);
   if (access !== (shownAccess ??= access)) { location.reload(); return; }
   for (const kind of session.hidden ?? []) hidden.add(kind);
+  if (hidden.has("topic") || hidden.has("cluster")) hidden.add("subject"); // a subject has the ACLs of its topic or of the cluster
   sessionLine.hidden = !session.user;
   // A browser or proxy sends a certificate or header again by itself, so only a cookie can be logged out.
   setChildren(

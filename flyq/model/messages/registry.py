@@ -17,6 +17,7 @@ class Query(StrEnum):
     SCHEMAS = "schemas"
     USES = "uses"
     SUBJECTS = "subjects"
+    SUMMARIES = "summaries"
     VERSIONS = "versions"
     VERSION = "version"
     REFERRERS = "referrers"

@@ -227,6 +227,7 @@ _PATHS = (
     "/v1/partitions/health",
     "/v1/compaction?compacted=1&after=t:0",
     "/v1/session",
+    "/v1/subjects?prefix=t-",
     "/v1/brokers",
     "/v1/cluster",
     "/v1/cluster/health",

@@ -26,6 +26,7 @@ SUPPORT_PAGES = {
     "messages": "shop.orders",
     "messages/shop.orders": "7 records",
     "groups/shop-billing": "more than 5 minutes behind",
+    "schemas": "You see only the subjects that you may describe",
     "clients": NO_CLUSTER,
     "dead-letters": NO_CLUSTER,
     "transactions": "No unfinished transactions",

@@ -30,6 +30,9 @@ PAGES = {
     "partitions": "healthy",
     "messages": COMPACTED,
     f"messages/{JOBS}": "customer-",
+    f"messages/{JOBS}?record=0:0": "Size",
+    "schemas": f"{TOPIC}-value",
+    f"schemas/{TOPIC}-value?against=1": "Compared with version 1",
     "groups": "12,34",
     f"groups/{GROUP}": "max_poll_interval",
     f"groups/{QUEUE}": "Last worker",
@@ -46,7 +49,7 @@ FAULTS = """(() => {
     const isWider = (node) => node.scrollWidth > node.clientWidth + 1;
     const isCut = (node) => getComputedStyle(node).overflowX === 'hidden'
         && (isWider(node) || node.scrollHeight > node.clientHeight + 1);
-    const isExcerpt = (node) => node.matches('.records .value')
+    const isExcerpt = (node) => node.matches('.records .value, .open .record-key')
         || (node.innerText.length > 64 && node.clientHeight > 90);
     const mayScroll = (node) => innerWidth < 600 && /^#.(topics.|compaction|manual)/.test(location.hash)
         && node.matches('.table');
@@ -91,6 +94,8 @@ async def applications(address):
     async with flyq.connect(address, client_id="media-thumbnail-renderer-7d9f8b6c5d-x2x4z") as client:
         compacted = {"configs": {"cleanup.policy": "compact"}}
         await client.admin.create_topics({TOPIC: None, JOBS: None, LETTERS: None, COMPACTED: compacted})
+        for name in ("settlement_reference", "counterparty_account_number"):
+            await dashboard.register(address, f"{TOPIC}-value", [{"name": name, "type": "string", "default": ""}])
         async with client.producer() as producer:
             await producer.send_many(TOPIC, [b"x"] * 12_345)
             named = {"flyq-name": "shop.media.tasks.render_product_thumbnails"}

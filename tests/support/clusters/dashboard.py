@@ -6,7 +6,9 @@ import json
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
+from urllib.parse import quote
 
+import aiohttp
 import pytest
 
 from tests.support.clusters.cluster import ProcessCluster
@@ -69,3 +71,11 @@ async def log_in(browser: Browser, user: str, password: str) -> None:
         await browser.evaluate(f"document.querySelector('[name={field}]').focus()")
         await browser.type(text)
     await browser.press("Enter")
+
+
+async def register(address: str, subject: str, fields: list[dict[str, object]]) -> int:
+    """Register an Avro record with these fields, and return its id."""
+    schema = json.dumps({"type": "record", "name": "Order", "fields": fields})
+    url = f"http://{address}/registry/subjects/{quote(subject, '')}/versions"
+    async with aiohttp.request("POST", url, json={"schema": schema}, raise_for_status=True) as response:
+        return int((await response.json())["id"])

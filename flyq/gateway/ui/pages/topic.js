@@ -6,6 +6,7 @@ import { get } from "../live.js";
 import { replicas } from "../replicas.js";
 import { hidden } from "../session.js";
 import { definitionList, notice, errorNotice, orUnknown, state, problemSummary } from "../status.js";
+import { SUBJECT_COLUMNS, topicOf } from "../subjects.js";
 import { Table, withTier } from "../table.js";
 
 /** An index that lags by less than this is still catching up, so its single gap is not reported. */
@@ -90,6 +91,20 @@ function groupsOf(page, path) {
   return h("div", {}, failure, table.node);
 }
 
+/** The topic's subjects. The section is absent if there are none. */
+function subjectsOf(page, name) {
+  const table = new Table({ label: "Subjects", key: (row) => row.subject, columns: SUBJECT_COLUMNS });
+  const node = h("div", { class: "subjects" });
+  page.cleanups.push(() => table.close());
+  page.run(async () => {
+    const { subjects } = await page.load(() => get(`/v1/subjects?prefix=${encodeURIComponent(`${name}-`)}`));
+    // A subject can also be named after the topic and a record's qualified name.
+    table.set(subjects.filter(({ subject }) => topicOf(subject) === name || (!topicOf(subject) && !subject.includes("-", name.length + 1))));
+    if (table.rows.length) node.append(h("h2", {}, "Schemas"), table.node);
+  });
+  return node;
+}
+
 /** Show the last stable offset too, while a transaction holds back consumers. */
 const highWatermark = ([high, stable], row) => [count(high), stable >= 0 && stable < high && [" ", h("a", { href: pageUrl(["transactions"], { search: `${row.topic}-${row.partition}` }), title: "Consumers wait here for a transaction" }, `(stable to ${count(stable)})`)]];
 
@@ -135,7 +150,7 @@ export default async function topic(page) {
   const settings = h("div");
   page.onStatusChange = () => table.draw();
   page.cleanups.push(() => { clearTimeout(debounceTimer); table.close(); });
-  page.node.append(table.node, h("h2", {}, "Groups"), groupsOf(page, path), h("h2", {}, "Settings"), settings);
+  page.node.append(table.node, h("h2", {}, "Groups"), groupsOf(page, path), subjectsOf(page, name), h("h2", {}, "Settings"), settings);
   const sum = (field) => [...logs.values()].reduce((total, log) => total + field(log), 0);
   // Request leader details only from the first visible partition on, because there may be thousands.
   function follow(visibleRows) {

@@ -1,0 +1,72 @@
+// One version of a subject's schema, and its difference from another.
+import { asJson, toBytes } from "../bytes.js";
+import { diffLines } from "../diff.js";
+import { h, pageUrl, setChildren } from "../dom.js";
+import { plural } from "../format.js";
+import { get } from "../live.js";
+import { hidden } from "../session.js";
+import { errorNotice, notice } from "../status.js";
+import { FORMATS, topicOf } from "../subjects.js";
+
+const LINE_TAGS = { "-": "del", "+": "ins", " ": "span" };
+
+/** Return a version's lines. Avro and JSON schemas are indented alike, so that their formatting is no difference. */
+function linesOf({ schema, references = [] }) {
+  const text = asJson(toBytes(schema)) ?? schema.trimEnd();
+  return [...references.map(({ name, subject, version }) => `// ${name} is version ${version} of ${subject}`), ...text.split(/\r?\n/)];
+}
+
+function description({ version, id, schemaType = "AVRO", deleted, references = [] }) {
+  const links = references.map(({ subject, version: number }, index) => [index ? ", " : " It refers to ", h("a", { href: pageUrl(["schemas", subject], { version: number }) }, subject)]);
+  return [`Version ${version} has the ID ${id} and the format ${FORMATS[schemaType]}.`, deleted && " It is deleted.", links, links.length > 0 && "."];
+}
+
+function comparison(shown, other) {
+  if (!other) return [h("p", { class: "quiet" }, description(shown)), h("pre", { class: "content" }, linesOf(shown).join("\n"))];
+  const lines = diffLines(linesOf(other), linesOf(shown));
+  const total = (wanted) => lines.filter(([mark]) => mark === wanted).length;
+  return [
+    h("p", { class: "quiet" }, description(shown), ` Compared with version ${other.version}, it adds ${plural(total("+"), "line")} and removes ${total("-")}.`),
+    h("pre", { class: "content diff" }, lines.map(([mark, line]) => h(LINE_TAGS[mark], {}, `${mark} ${line}`))),
+  ];
+}
+
+export default function subject(page) {
+  const name = page.path[1];
+  const topic = topicOf(name);
+  page.head(name, { back: ["#/schemas", "Schemas"], actions: [topic && h("a", { class: "button", href: pageUrl(["topics", topic]) }, "Topic")] });
+  const choice = () => h("select", { on: { change: () => { page.remember({ version: version.value, against: against.value }); draw(); } } });
+  const [version, against, content] = [choice(), choice(), h("div", { class: "schema" })];
+  const form = h("div", { class: "form", hidden: true }, h("label", {}, "Version", version), h("label", {}, "Compared with", against));
+  // A record can use a deleted version.
+  const load = (number) => number && page.load(() => get(`/registry/subjects/${encodeURIComponent(name)}/versions/${encodeURIComponent(number)}?deleted=true`));
+  let drawId = 0;
+  async function draw() {
+    const thisDraw = ++drawId;
+    const parts = await Promise.all([version.value, against.value].map(load)).then((found) => comparison(...found), errorNotice);
+    if (thisDraw === drawId) content.replaceChildren(h("div", {}, parts));
+  }
+
+  /** Offer the versions, and that of the link. The selection stays when a new one is registered. */
+  function offer(select, numbers, selected) {
+    const values = [...new Set([...numbers.map(String), selected])];
+    select.replaceChildren(...values.map((value) => h("option", { value, selected: value === selected }, value || "nothing")));
+  }
+
+  let offered = null;
+  page.node.append(form, content);
+  page.follow({ [`/v1/subjects?prefix=${encodeURIComponent(name)}`]: (response) => {
+    const row = response.subjects.find((entry) => entry.subject === name);
+    const versions = row?.versions.toReversed() ?? [];
+    setChildren(page.sub, row && `${plural(versions.length, "version")} · compatibility ${row.compatibility}`);
+    if (offered === versions.join()) return;
+    offered = versions.join();
+    const selected = page.query.get("version") ?? (version.value || String(versions[0] ?? ""));
+    form.hidden = !selected;
+    if (!selected) { setChildren(content, notice(`This subject has no versions${hidden.size ? ", or you may not see them" : ""}.`)); return; }
+    const isFirst = !version.value;
+    offer(version, versions, selected);
+    offer(against, ["", ...versions], page.query.get("against") ?? "");
+    if (isFirst) draw();
+  } }, 5);
+}
