@@ -7,7 +7,8 @@ from codecs import lookup
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, is_dataclass
 from functools import lru_cache, partial
-from typing import Any, Generic, TypeVar, get_args, overload
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, get_args, overload
 
 import cbor2
 import msgspec
@@ -17,7 +18,14 @@ from flyq.records.codec_checks import check_round_trip, has_non_finite, pydantic
 from flyq.records.dropped_fields import DroppedFields
 from flyq.records.scalars import plain_scalar
 
-__all__ = ["Codec", "cbor", "json", "text"]
+if TYPE_CHECKING:
+    from os import PathLike
+    from ssl import SSLContext
+
+    from flyq.schema.codec import OwnSchema
+    from flyq.schema.models import Plain
+
+__all__ = ["Codec", "SchemaCodec", "cbor", "json", "schema", "text"]
 
 T = TypeVar("T")
 
@@ -149,6 +157,97 @@ def cbor(model: Any = Any) -> Codec[Any]:
         )
     _check_model(model)
     return _codec(model, _dump_cbor, lambda data: msgspec.convert(_load_cbor(data), model, builtin_types=(bytes,)))
+
+
+class SchemaCodec(Generic[T]):
+    """The result of `schema`. Unlike a `Codec`, it works only as an argument, because it needs a registry."""
+
+    def __init__(
+        self,
+        objects: Plain,
+        own: OwnSchema | UsageError | None,
+        subject: str,
+        register: bool,
+        registry: str,
+        ssl: SSLContext | None,
+    ) -> None:
+        self._objects, self._own, self._subject, self._register = objects, own, subject, register
+        self._registry, self._ssl = registry, ssl
+        self._caches: list[Any] = []  # that of `registry`, once a client has created it
+
+
+@overload
+def schema(
+    model: type[T],
+    *,
+    format: Literal["avro", "protobuf", "json"] | None = ...,
+    definition: str | dict[str, Any] | PathLike[str] | None = ...,
+    subject: str = ...,
+    register: bool = ...,
+    registry: str = ...,
+    ssl: SSLContext | None = ...,
+) -> SchemaCodec[T]: ...
+@overload
+def schema(
+    *,
+    format: Literal["avro", "protobuf", "json"] | None = ...,
+    definition: str | dict[str, Any] | PathLike[str] | None = ...,
+    subject: str = ...,
+    register: bool = ...,
+    registry: str = ...,
+    ssl: SSLContext | None = ...,
+) -> SchemaCodec[Any]: ...
+def schema(
+    model: Any = Any,
+    *,
+    format: Literal["avro", "protobuf", "json"] | None = None,
+    definition: str | dict[str, Any] | PathLike[str] | None = None,
+    subject: str = "",
+    register: bool = True,
+    registry: str = "",
+    ssl: SSLContext | None = None,
+) -> SchemaCodec[Any]:
+    """Return a codec for Avro, Protobuf and JSON Schema with a schema registry. It needs the `schema` extra.
+
+    It reads each record with the schema that the record names. It writes `definition`, or else a schema derived from
+    `model`, or else the subject's latest version.
+
+    Args:
+        model: A pydantic model, a dataclass, a `msgspec.Struct` or a generated Protobuf class. The default is dicts.
+        format: The format to write. The default for a model is Avro, and for a file what its suffix says.
+        definition: A schema, or the `Path` of a `.avsc`, `.proto` or `.json` file.
+        subject: The subject for every topic. The default is `TOPIC-key` or `TOPIC-value`.
+        register: Whether to register a schema that the subject lacks. Otherwise its records fail.
+        registry: Another registry's URLs, separated by commas, with any `USER:PASSWORD@`. The default is the
+            registry of the client's cluster, with the client's login and TLS settings.
+        ssl: The TLS context for `registry`.
+
+    Raises:
+        UsageError: An argument is invalid, or the extra is not installed.
+        InvalidSchema: `definition` is invalid.
+    """
+    from flyq.schema import derive, models
+    from flyq.schema.codec import own_schema
+    from flyq.schema.formats.parsing import missing_extra
+
+    try:
+        import_module("fastavro")
+    except ImportError as error:
+        raise missing_extra(error) from None
+    if registry:
+        import_module("aiohttp")  # now, because the import would block a client's event loop
+    if not (isinstance(subject, str) and isinstance(registry, str)) or (ssl is not None and not registry):
+        raise UsageError("subject and registry must be strings, and ssl needs registry")
+    if model is Any or model is dict:
+        model, objects = Any, models.Plain()
+    elif derive.is_message_class(model):
+        objects = models.Messages(model)
+    elif isinstance(model, type):
+        as_json: Codec[Any] = json(model)
+        objects = models.Models(model, as_json.encode, as_json.decode)
+    else:
+        raise UsageError(f"model must be a class, not {type(model).__name__}; pass a schema as definition=")
+    return SchemaCodec(objects, own_schema(model, format, definition), subject, register, registry, ssl)
 
 
 def _codec(

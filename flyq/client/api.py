@@ -39,7 +39,7 @@ from flyq.client.queue.due_times import NOT_BEFORE, not_before
 from flyq.client.queue.retentions import Retentions
 from flyq.client.queue.worker import Worker
 from flyq.client.records import ConsumerBatch, ConsumerRecord
-from flyq.client.serialization import Deserializer, RecordDeserializer, RecordSerializer, Serializer
+from flyq.client.serialization import Deserializer, RecordDeserializer, RecordSerializer, Serializer, schemas_of
 from flyq.client.settings import (
     DEFAULT_CLOSE_TIMEOUT_MS,
     DEFAULT_DELIVERY_TIMEOUT_MS,
@@ -273,7 +273,11 @@ class Client:
             transaction_timeout_ms=transaction_timeout_ms,
             raise_errors=raise_errors,
         )
-        return self._producer(settings, RecordSerializer.of(key_serializer, value_serializer))
+        return self._producer(settings, RecordSerializer.of(key_serializer, value_serializer, self._access))
+
+    def _access(self) -> Any:
+        assert self._cluster is not None
+        return schemas_of(self._cluster)
 
     def _producer(self, settings: ProducerSettings, serializer: RecordSerializer | None) -> Producer[Any, Any]:
         producer: Producer[Any, Any] = Producer(self._require_open_cluster(), settings, serializer)
@@ -387,7 +391,7 @@ class Client:
             )
         elif group_instance_id is not None or partition_assignment_strategy or listener is not None:
             raise UsageError("group_instance_id, partition_assignment_strategy and listener need a group_id")
-        deserializer = RecordDeserializer.of(key_deserializer, value_deserializer)
+        deserializer = RecordDeserializer.of(key_deserializer, value_deserializer, self._access)
         return self._consumer(topics, pattern, wait_for_topics, partitions, settings, group, listener, deserializer)
 
     def _consumer(
@@ -458,7 +462,7 @@ class Client:
             GroupSettings(group_id=id_bytes("group_id", group_id)),
             to_ms(job_timeout_ms),
             ConsumerSettings(max_decompressed_bytes=max_decompressed_bytes),
-            RecordDeserializer.of(key_deserializer, value_deserializer),
+            RecordDeserializer.of(key_deserializer, value_deserializer, self._access),
             schedules or (),
             wait_for_topics,
         )
@@ -521,7 +525,10 @@ class Client:
             UsageError: An argument is invalid, for example a time in seconds.
             FlyqError: A leader stayed unavailable, or as for `Consumer.getmany`.
         """
-        names, deserializer = topic_names(topics), RecordDeserializer.of(key_deserializer, value_deserializer)
+        names, deserializer = (
+            topic_names(topics),
+            RecordDeserializer.of(key_deserializer, value_deserializer, self._access),
+        )
         return read_batches(self.consumer, names, partitions, since, until, max_records, isolation_level, deserializer)
 
     @checked

@@ -13,10 +13,14 @@ from contextlib import suppress
 
 from flyq.client.error_causes import with_causes
 from flyq.client.retry import RetryDecision
+from flyq.model.errors import RegistryUnavailable, UndecodableRecord
 
 _RETRY_SECONDS = 1.0
 MIN_RETRY_SECONDS = 0.1
 """Keeps unlimited retries from becoming a busy loop."""
+
+NO_REGISTRY = "no_registry"
+"""The detail of a `RegistryUnavailable` whose servers answer, but not as a registry."""
 
 _NETWORK_ERRORS = (ConnectionError, TimeoutError, socket.gaierror, ssl.SSLError)
 _NETWORK_ERRNOS = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN, errno.EADDRNOTAVAIL)
@@ -25,11 +29,34 @@ _HTTPX_ERRORS = ("NetworkError", "TimeoutException", "RemoteProtocolError", "Pro
 _HTTP_STATUSES = (401, 408, 429, 500, 502, 503, 504)
 
 
+class SchemaUnavailable(Exception):
+    """A schema codec lacks a record's schema, through no fault of the record. Decode it again after `seconds`.
+
+    Attributes:
+        is_pending: Whether the lookup is in progress. Every reader waits for it, so no application sees this.
+        is_transient: Whether waiting is enough, as it is not for a refused login.
+    """
+
+    def __init__(self, message: str, seconds: float, reason: BaseException | None) -> None:
+        super().__init__(message)
+        self.seconds, self.reason = seconds, reason
+        self.is_pending = reason is None
+        self.is_transient = reason is None or isinstance(reason, RegistryUnavailable)
+
+
+def unavailable_schema(error: BaseException) -> SchemaUnavailable | None:
+    """Return the cause of an `UndecodableRecord`, if it is of this kind."""
+    cause = error.__cause__ if type(error) is UndecodableRecord else None
+    return cause if type(cause) is SchemaUnavailable else None
+
+
 def outage_delay(error: Exception, unrelated: BaseException | None = None) -> float | None:
     """Return the seconds after which to decode the record again, or None if `error` does not show an outage.
 
     `unrelated` is the exception that the reader was handling, which Python makes the context of any other.
     """
+    if type(error) is SchemaUnavailable:
+        return error.seconds
     with suppress(Exception):  # an exception's attributes are application code
         for cause in with_causes(error):
             if cause is unrelated and cause is not error:

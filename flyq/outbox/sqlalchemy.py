@@ -13,7 +13,7 @@ from sqlalchemy.exc import IntegrityError, SQLAlchemyError
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.util import greenlet_spawn
 
-from flyq.client.serialization import RecordSerializer, Serializer
+from flyq.client.serialization import RecordSerializer, Serializer, wait_in_own_loop
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.outbox import mysql, routing, sessions
@@ -87,7 +87,8 @@ def publish(
             The session's commit raises this if the record and the data would certainly commit separately.
         InvalidRecord: An argument has the wrong type, or a serializer failed.
     """
-    _insert(session, new_columns(topic, value, key, headers, RecordSerializer.of(key_serializer, value_serializer)))
+    serializer = RecordSerializer.of(key_serializer, value_serializer, wait=wait_in_own_loop)
+    _insert(session, new_columns(topic, value, key, headers, serializer))
 
 
 async def apublish(
@@ -122,6 +123,8 @@ async def apublish(
     if not hasattr(session, "run_sync"):
         raise UsageError(f"apublish() needs an AsyncSession or AsyncConnection, not {type(session).__name__}")
     serializer = RecordSerializer.of(key_serializer, value_serializer)
+    if serializer is not None:
+        await serializer.prepare_once(topic)
     await session.run_sync(_insert, new_columns(topic, value, key, headers, serializer))
 
 

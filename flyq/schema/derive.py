@@ -166,7 +166,7 @@ def _default_for(avro: Any, default: Any) -> Any:
     if isinstance(avro, dict) and "logicalType" in avro:
         return _NO_DEFAULT
     if kind in ("array", "map") and type(default) is (list if kind == "array" else dict):
-        inner, items = (avro["items"], default) if kind == "array" else (avro["values"], default.values())
+        inner, items = (avro["items"], default) if kind == "array" else (avro["values"], dict(default).values())
         first = inner[0] if isinstance(inner, list) else inner
         return default if all(_default_for(first, item) is item for item in items) else type(default)()
     accepted = {

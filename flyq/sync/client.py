@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from ssl import SSLContext
 from types import TracebackType
+from typing import Any
 
 from flyq.client import api
 from flyq.client.arguments import checked, topic_names
@@ -32,7 +33,7 @@ from flyq.records.type_variables import K, V
 from flyq.sync.admin import Admin
 from flyq.sync.background import current, running
 from flyq.sync.boundary import Background
-from flyq.sync.connection import Connection
+from flyq.sync.connection import Connection, Work
 from flyq.sync.consumer import Consumer, ConsumerBatch, ThreadListener, in_chunks
 from flyq.sync.exit_status import failing_exit_if_uncaught
 from flyq.sync.producer import Producer
@@ -113,6 +114,12 @@ class Client:
             connection.run("connecting", connection.connect)
         return connection
 
+    def _access(self) -> Any:
+        return self._inner._access()
+
+    def _wait_for_schema(self, prepare: Work) -> None:
+        self._ensure_connected().run("registering a schema", prepare)
+
     def close(self) -> None:
         """Flush and close producers, close consumers, then disconnect.
 
@@ -161,7 +168,8 @@ class Client:
         settings = api.producer_settings(**arguments(locals(), "key_serializer", "value_serializer"))
         if self._closed:
             raise ClientClosed("the client is closed")
-        producer: Producer[K, V] = Producer(self, settings, RecordSerializer.of(key_serializer, value_serializer))
+        serializer = RecordSerializer.of(key_serializer, value_serializer, self._access, self._wait_for_schema)
+        producer: Producer[K, V] = Producer(self, settings, serializer)
         if (connection := self._connections.get(running())) and connection.start.is_done and not in_loop_thread():
             connection.run("producer()", producer._open, connection)  # so that not even the first `send_nowait` blocks
         return producer

@@ -7,6 +7,7 @@ import weakref
 from asyncio import _get_running_loop
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Protocol
 
@@ -17,7 +18,7 @@ from flyq.client.producer.results import SendResults
 from flyq.client.producer.send_tracing import SendTracing
 from flyq.client.producer.timeout_fence import TimeoutFence
 from flyq.client.records import RecordMetadata
-from flyq.client.serialization import RecordSerializer, as_sequence
+from flyq.client.serialization import RecordSerializer, preparing
 from flyq.client.settings import ClientSettings, ProducerSettings
 from flyq.model.errors import ClientClosed, ClientForked, DeliveryTimeout, UsageError
 from flyq.records.message import HeadersLike, Message
@@ -58,7 +59,7 @@ class Producer(Generic[K, V]):
         # A transactional writer serializes by itself, because a failure must abort the transaction.
         self._serializer = serializer if settings.transactional_id is None else None
         self._transaction_serializer = serializer
-        self._prepare = as_sequence if serializer is None else serializer.serialize_many
+        self._prepare = partial(preparing, serializer)
         # The reference is weak, so that an unreferenced client closes without waiting for the cycle collector.
         producer = weakref.proxy(self)
         self._tracing = SendTracing(client.settings.client_id, lambda: setattr(producer, "_fast_path", None))
@@ -178,7 +179,7 @@ class Producer(Generic[K, V]):
         partition: int | None = None,
         timestamp: int | datetime | None = None,
     ) -> Delivery:
-        """Enqueue a record. This blocks only to connect, if the client is not connected in this process yet.
+        """Enqueue a record. This blocks only to connect in this process, and to register a topic's schema.
 
         Args:
             topic: The topic name.
@@ -197,7 +198,7 @@ class Producer(Generic[K, V]):
             ClientClosed: The producer is closed.
         """
         if self._serializer is not None:
-            key, value = self._serializer.key(key), self._serializer.value(value)
+            key, value = self._serializer.key(topic, key), self._serializer.value(topic, value)
         fast_path = self._fast_path
         if fast_path is not None:
             delivery = fast_path(topic, value, key, headers, partition, timestamp)
@@ -238,7 +239,7 @@ class Producer(Generic[K, V]):
             TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired. The record was not sent.
         """
         if self._serializer is not None:
-            key, value = self._serializer.key(key), self._serializer.value(value)
+            key, value = self._serializer.key(topic, key), self._serializer.value(topic, value)
         fast_path = self._fast_path
         if fast_path is not None:
             delivery = fast_path(topic, value, key, headers, partition, timestamp)
@@ -278,7 +279,7 @@ class Producer(Generic[K, V]):
             TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired.
         """
         if self._serializer is not None:
-            key, value = self._serializer.key(key), self._serializer.value(value)
+            key, value = self._serializer.key(topic, key), self._serializer.value(topic, value)
         record = (topic, value, key, headers, partition, timestamp)
         writer = self._connected()
         if (trace := self._tracing.start()) is not None:
@@ -297,8 +298,8 @@ class Producer(Generic[K, V]):
     ) -> SendResults:
         writer = self._connected()
         if (trace := self._tracing.start()) is not None:
-            return trace.call(writer.send_many, topic, records, partition, trace.add_after(self._prepare, topic))
-        return writer.send_many(topic, records, partition, self._prepare)
+            return trace.call(writer.send_many, topic, records, partition, trace.add_after(self._prepare(topic), topic))
+        return writer.send_many(topic, records, partition, self._prepare(topic))
 
     @same_doc(AsyncProducer.room)
     def room(self, size: int = 1) -> None:

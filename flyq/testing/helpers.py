@@ -103,7 +103,6 @@ class AsyncHelpers:
         require_name("topic", topic)
         if not isinstance(count, int) or count < 0:
             raise UsageError(f"count must be a non-negative integer, not {count!r}")
-        deserializer = RecordDeserializer.of(key_deserializer, value_deserializer)
         by_partition: dict[TopicPartition, list[ConsumerRecord]] = {}
 
         async def check(client: Client) -> list[ConsumerRecord]:
@@ -120,7 +119,11 @@ class AsyncHelpers:
             return records
 
         found: list[Any] = await self._wait(f"{count or 'the'} record(s) in topic {topic!r}", check, timeout)
-        return found if deserializer is None else [deserializer.deserialize(record) for record in found]
+        if key_deserializer is None and value_deserializer is None:
+            return found
+        async with self._connect() as client:
+            deserializer = RecordDeserializer(key_deserializer, value_deserializer, client._access)
+            return [await deserializer.deserialize_waiting(record, TIMEOUT_SECONDS) for record in found]
 
     async def wait_for_group(self, group: str, *topics: str, timeout: float | timedelta = TIMEOUT_SECONDS) -> None:
         """Wait until a group of FlyQ or Kafka consumers has committed offsets up to the end of every partition.

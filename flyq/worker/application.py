@@ -76,7 +76,9 @@ def load_application(options: WorkerOptions) -> Application:
         load_output_codec("--output-value-codec", options.output_value_codec),
         lifespan,
     )
-    RecordSerializer.of(application.output_key_codec, application.output_value_codec)  # validates them
+    RecordSerializer.of(
+        application.output_key_codec, application.output_value_codec, options.target.schemas
+    )  # validates
     # This comes last, because any of the imports may have set up Sentry.
     return application._replace(handler=with_own_sentry_scope(handler, is_coroutine))
 

@@ -6,11 +6,12 @@ import asyncio
 import signal
 import sys
 from contextlib import ExitStack, closing, suppress
+from functools import cache
 
 from flyq.client import tracing
 from flyq.client.handler_batches import BatchDeserializer
 from flyq.client.handlers.child import Channel, ChildOutput, ChildServer
-from flyq.client.serialization import RecordDeserializer, RecordSerializer
+from flyq.client.serialization import RecordDeserializer, RecordSerializer, wait_in_own_loop
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.concurrency.threads import new_event_loop
 from flyq.host.console.hangup import treat_hangup_as_sigterm
@@ -59,9 +60,12 @@ def _new_server(
     channel: Channel, runner: asyncio.Runner, options: WorkerOptions, application: Application
 ) -> ChildServer:
     assert application.handler is not None
-    serializer = RecordSerializer.of(application.output_key_codec, application.output_value_codec)
+    access = cache(options.target.schemas)
+    serializer = RecordSerializer.of(
+        application.output_key_codec, application.output_value_codec, access, wait_in_own_loop
+    )
     output = ChildOutput(serializer, options.transactional_id is not None) if application.takes_producer else None
-    deserializer = RecordDeserializer.of(application.key_codec, application.value_codec)
+    deserializer = RecordDeserializer.of(application.key_codec, application.value_codec, access)
     if options.batching is not None:
         deserializer = BatchDeserializer(deserializer)
     log_failure = load_failure_logger(options)

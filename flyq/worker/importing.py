@@ -15,7 +15,12 @@ from flyq.client.serialization import Deserializer, Serializer
 from flyq.model.errors import FlyqError, UsageError
 from flyq.model.nearest import did_you_mean
 
-_CODECS: dict[str, Callable[..., codecs.Codec[Any]]] = {"text": codecs.text, "json": codecs.json, "cbor": codecs.cbor}
+_CODECS: dict[str, Callable[..., Any]] = {
+    "text": codecs.text,
+    "json": codecs.json,
+    "cbor": codecs.cbor,
+    "schema": codecs.schema,
+}
 
 
 def prepare_imports(parent_path: Sequence[str] | None = None) -> bool:
@@ -66,19 +71,20 @@ def load_output_codec(option: str, reference: str | None) -> Serializer[Any] | N
 
 def _load_codec(
     option: str, reference: str | None, use_of_class: str, protobuf_method: str
-) -> codecs.Codec[Any] | Callable[[Any], Any] | None:
+) -> codecs.Codec[Any] | codecs.SchemaCodec[Any] | Callable[[Any], Any] | None:
     if reference is None:
         return None
     if reference in _CODECS:
-        return _CODECS[reference]()
+        named: codecs.Codec[Any] | codecs.SchemaCodec[Any] = _CODECS[reference]()
+        return named
     if ":" not in reference:
-        raise UsageError(f"{option} takes text, json, cbor or package.module:name, not {reference!r}")
+        raise UsageError(f"{option} takes text, json, cbor, schema or package.module:name, not {reference!r}")
     found = import_object(option, reference)
     if isinstance(found, type):
         if hasattr(found, "FromString") and hasattr(found, "DESCRIPTOR"):
             raise UsageError(f"{option} {use_of_class}; for Protobuf, write {reference}.{protobuf_method}")
         return codecs.json(found)
-    if not (isinstance(found, codecs.Codec) or callable(found)):
+    if not (isinstance(found, codecs.Codec | codecs.SchemaCodec) or callable(found)):
         raise UsageError(f"{option} {reference} is not a codec, a function or a model class")
-    codec: codecs.Codec[Any] | Callable[[Any], Any] = found
+    codec: codecs.Codec[Any] | codecs.SchemaCodec[Any] | Callable[[Any], Any] = found
     return codec

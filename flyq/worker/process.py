@@ -22,7 +22,6 @@ from flyq.client.handlers.attempts import Attempts
 from flyq.client.handlers.child_pool import ChildPool, PoolSettings
 from flyq.client.handlers.run import HUNG
 from flyq.client.handlers.settings import RunSettings, Supervision, TimeLimit
-from flyq.client.serialization import RecordSerializer
 from flyq.host.children.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.clock import boot_time
 from flyq.host.concurrency.daemon_executor import DaemonExecutor
@@ -275,8 +274,8 @@ class WorkerProcess:
         options, executor = self._options, None
         producer: Any = None
         if application.takes_producer and not application.is_async and options.transactional_id is None:
-            serializer = RecordSerializer.of(application.output_key_codec, application.output_value_codec)
-            producer = await stack.enter_async_context(thread_producer(client, serializer))
+            codecs = application.output_key_codec, application.output_value_codec
+            producer = await stack.enter_async_context(thread_producer(client, *codecs))
         elif application.takes_producer:
             producer = await stack.enter_async_context(
                 client.producer(

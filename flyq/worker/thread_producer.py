@@ -21,7 +21,7 @@ from flyq.client.handlers.call import current_call
 from flyq.client.producer.final_flush import closing_producers
 from flyq.client.producer.misuse import misuse
 from flyq.client.producer.writer import Writer
-from flyq.client.serialization import Record, RecordSerializer
+from flyq.client.serialization import Record, RecordSerializer, Serializer
 from flyq.model.errors import ClientForked, UsageError
 from flyq.sync.connection import Connection
 from flyq.sync.delivery import Delivery, DeliveryCallback
@@ -129,13 +129,16 @@ class ThreadProducer(Producer[Any, Any]):
 
 
 @asynccontextmanager
-async def thread_producer(client: Client, serializer: RecordSerializer | None) -> AsyncIterator[ThreadProducer]:
+async def thread_producer(
+    client: Client, key_codec: Serializer[Any] | None = None, value_codec: Serializer[Any] | None = None
+) -> AsyncIterator[ThreadProducer]:
     """Open the producer in the running loop. It closes like an asyncio producer at the end of its block."""
-    if serializer is not None:  # a codec need not be thread-safe
-        lock = threading.RLock()
-        serializer.key = partial(_call_with_lock, lock, serializer.key)
-        serializer.value = partial(_call_with_lock, lock, serializer.value)
     async with hosting(client) as hosted:
+        wait = partial(hosted._connection.run, "registering a schema")
+        if serializer := RecordSerializer.of(key_codec, value_codec, client._access, wait):
+            lock = threading.RLock()  # a codec need not be thread-safe
+            serializer.key = partial(_call_with_lock, lock, serializer.key)
+            serializer.value = partial(_call_with_lock, lock, serializer.value)
         producer = ThreadProducer(hosted, serializer)
         writer = producer._checking_writer
         try:
@@ -148,6 +151,6 @@ async def thread_producer(client: Client, serializer: RecordSerializer | None) -
                 await writer._inbox.finish()
 
 
-def _call_with_lock(lock: threading.RLock, serialize: Callable[[Any], bytes | None], item: Any) -> bytes | None:
+def _call_with_lock(lock: threading.RLock, serialize: Callable[[str, Any], Any], topic: str, item: Any) -> Any:
     with lock:
-        return serialize(item)
+        return serialize(topic, item)

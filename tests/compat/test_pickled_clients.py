@@ -19,4 +19,4 @@ async def test_the_copy_connects(flyq_broker):
 
 @pytest.mark.parametrize("options", [{"user": "ann", "password": "secret"}, {"token": "secret"}])
 async def test_the_copy_keeps_its_credentials(options):
-    assert await copied(flyq.connect("127.0.0.1:1", **options))._connector.login.secret() == "secret"
+    assert await copied(flyq.connect("127.0.0.1:1", **options))._connector._login.secret() == "secret"

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.group_names import id_text
+from flyq.cli.common.record_codecs import FIELDS, RecordCodecs
 from flyq.cli.common.record_format import BlockFormatter, Formatter, block_formatter, formatter, record_document
 from flyq.cli.common.terminal import json_line
 from flyq.client.records import ConsumerRecord
@@ -15,7 +16,6 @@ from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model.errors import CorruptBatch
 
 if TYPE_CHECKING:
-    from flyq.cli.common.record_codecs import RecordCodecs
     from flyq.client.api import Client
 
 
@@ -28,16 +28,31 @@ class RecordPrinter:
     """
 
     def __init__(
-        self, form: str, default_formatter: Formatter, *, terminal: bool = False, blocks: BlockFormatter | None = None
+        self,
+        form: str,
+        default_formatter: Formatter,
+        *,
+        terminal: bool = False,
+        blocks: BlockFormatter | None = None,
+        codecs: RecordCodecs | None = None,
     ) -> None:
+        self._codecs = codecs
         self._blocks = blocks
         self._form = form
         self._terminal = terminal
         self._default_formatter = default_formatter
         self._names: dict[int, str] = {}
 
-    async def fetch_topic_names(self, client: Client, records: Iterable[ConsumerRecord]) -> None:
-        """Fetch the names of any unknown topic IDs in these records. Call this before `format_record`."""
+    def has_schemas(self, records: Sequence[ConsumerRecord], block: bytes) -> bool:
+        """Return whether records need `format_record`, although a block formatter has made `block` of them."""
+        if self._codecs is None or (self._form != "json" and b"\0" not in block):  # much faster than the next line
+            return False
+        return self._codecs.finds_ids(records)
+
+    async def prepare(self, client: Client, records: Sequence[ConsumerRecord]) -> None:
+        """Fetch the records' schemas, and the names of unknown topic IDs. Call this before `format_record`."""
+        if self._codecs is not None:
+            await self._codecs.prepare(client._require_open_cluster(), [r for r in records if self._uses_codecs(r)])
         found = [decoded(record) for record in records if record.topic == OFFSETS_TOPIC]
         if any(offset is not None and offset.topic_id not in self._names for offset in found):
             self._names |= {topic.topic_id: topic.name for topic in await client.admin.list_topics()}
@@ -49,6 +64,9 @@ class RecordPrinter:
         """Return a formatter for many records of these topics, or None if they need `format_record`."""
         return None if OFFSETS_TOPIC in topics else self._blocks
 
+    def _uses_codecs(self, record: ConsumerRecord) -> bool:
+        return record.topic != OFFSETS_TOPIC or not self._form
+
     def format_record(self, record: ConsumerRecord) -> bytes:
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):
             return self._default_formatter(record)
@@ -59,14 +77,19 @@ class RecordPrinter:
         return self._default_formatter(record) if document is None else json_line(document, terminal=self._terminal)
 
 
-def stdout_printer(form: str, codecs: RecordCodecs) -> RecordPrinter:
+def stdout_printer(form: str | None, codecs: RecordCodecs) -> RecordPrinter:
     """Create the formatter for the current standard output. Raises `UsageError` for an invalid `-f`."""
     terminal = sys.stdout.isatty()
-    if codecs.by_field:  # they also replace the decoding of commits
-        return RecordPrinter("", formatter(form, terminal=terminal, codecs=codecs))
-    return RecordPrinter(
-        form, formatter(form, terminal=terminal), terminal=terminal, blocks=None if terminal else block_formatter(form)
-    )
+    if form not in (None, "json") and not terminal:  # a script has asked for the bytes
+        codecs.automatic.clear()
+    form = "value" if form is None else form
+    if form != "json":
+        codecs.automatic &= {"value"} if form == "value" else {field for field in FIELDS if f"%{field[0]}" in form}
+    format_record = formatter(form, terminal=terminal, codecs=codecs)
+    if codecs.chosen:  # they also replace the decoding of commits
+        return RecordPrinter("", format_record, codecs=codecs)
+    blocks = None if terminal else block_formatter(form)
+    return RecordPrinter(form, format_record, terminal=terminal, blocks=blocks, codecs=codecs)
 
 
 def decoded(record: ConsumerRecord) -> OffsetRecord | None:

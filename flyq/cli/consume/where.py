@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.cli.common.input import argument_bytes
+from flyq.cli.common.output import note
 from flyq.cli.consume.writer import RecordWriter
-from flyq.model.errors import ConfigError, UsageError
+from flyq.model.errors import ConfigError, FlyqError, UsageError
 from flyq.model.index_fields import parse_index_field
+from flyq.schema.framing import schema_id
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
+    from flyq.cli.consume.record_filter import RecordFilter
     from flyq.client.api import Client
     from flyq.client.options import IsolationLevel
     from flyq.client.records import ConsumerRecord
     from flyq.model.ids import TopicPartition
 
 _WRITE_BATCH_RECORDS = 500
+_SAMPLE_RECORDS = 100
 
 
 OLDEST, NEWEST = "oldest", "newest"
@@ -56,11 +61,26 @@ def parse_where(text: str) -> Where:
     return Where(field, argument_bytes(value), prefix=False)
 
 
+async def _warn_of_schemas(client: Client, where: Where, tps: Sequence[TopicPartition]) -> None:
+    """An index sees bytes. Only the latest records are checked, because a search must not read the topic."""
+    field = "key" if where.field == "key" else "value"
+    if where.field.startswith("header:"):
+        return
+    with suppress(FlyqError):  # the search reports what matters
+        async with client.consumer(auto_offset_reset="none") as consumer:
+            latest = [record async for record in consumer.backwards(_SAMPLE_RECORDS, *tps)]
+        if any(schema_id(getattr(record, field)) for record in latest):
+            note(
+                f"flyq: warning: {tps[0].topic} has {field}s that begin with a schema id, and the index does not "
+                "decode them, so they cannot match; filter the output of flyq consume -o start -e instead"
+            )
+
+
 async def write_matches(
     client: Client,
     where: Where,
     tps: Sequence[TopicPartition],
-    matches: Callable[[ConsumerRecord], bool],
+    wanted: RecordFilter,
     writer: RecordWriter,
 ) -> None:
     """Write the matching records in the requested order, one topic at a time."""
@@ -76,8 +96,9 @@ async def write_matches(
             partitions=partition_numbers,
             isolation_level=where.isolation_level,
         )
+        await _warn_of_schemas(client, where, [tp for tp in tps if tp.topic == topic])
         async for record in found:
-            if matches(record):
+            if not wanted.is_active or await wanted.select(client._require_open_cluster(), [record]):
                 batch.append(record)
             if len(batch) in (_WRITE_BATCH_RECORDS, writer.remaining):
                 await writer.write(batch)

@@ -43,11 +43,14 @@ class RecordWriter:
             return
         if self.remaining is not None:
             records = records[: self.remaining]
+        if self._printer.has_schemas(records, block := self._format_block(records)):
+            await self._write_each(records)
+            return
         size = sum([len(record.value or b"") for record in records]) if self._counter.is_shown else 0
-        await self._print(self._format_block(records), len(records), size)
+        await self._print(block, len(records), size)
 
     async def _write_each(self, records: Sequence[ConsumerRecord]) -> None:
-        await self._printer.fetch_topic_names(self._client, records)
+        await self._printer.prepare(self._client, records)
         lines: list[bytes] = []
         size, failure, format_record = 0, None, self._printer.format_record
         for record in records:

@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from random import Random
 from typing import Any, TypeVar
 
-from flyq.client.cluster.access import ClusterAccess
 from flyq.client.cluster.bootstrap import Address
 from flyq.client.cluster.broker_selector import BrokerSelector
 from flyq.client.cluster.causes import Causes
@@ -98,12 +97,13 @@ class Cluster:
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
         """Callbacks for when a different cluster is found at this cluster's addresses."""
         self.producers = ProducerRegistry()
+        self.schemas: Any = None
+        """The client's `SchemaCache`, once it needs one."""
         self.waits_in_full = False
         """Whether `short_wait` is `request_timeout_ms`, because the user of a command chose that timeout."""
         self._main_cache = main_cache
         self._bootstrap = tuple(bootstrap)
         self._connector = connector
-        self.access = ClusterAccess(lambda: self.addresses, connector)
         self._links: dict[int, _BrokerLink] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._loop = asyncio.get_running_loop()
@@ -470,14 +470,21 @@ class Cluster:
     # -- calls --------------------------------------------------------------------------------------------
 
     async def request(
-        self, connection: Connection, api: Api, message: Message, response: type[M], *, timeout: float | None = None
+        self,
+        connection: Connection,
+        api: Api,
+        message: Message,
+        response: type[M],
+        *,
+        timeout: float | None = None,
+        body: Sequence[bytes] = (),
     ) -> tuple[M, memoryview]:
         """Send one request on a connection. Raises `RequestTimedOut`, `ConnectionLost` or the broker's error."""
         seconds = self.settings.request_timeout_ms / 1000 if timeout is None else timeout
         await wait_for_quota(connection, api, seconds)
         try:
             async with asyncio.timeout(seconds):
-                result, payload = await connection.start_call(api, message)
+                result, payload = await connection.start_call(api, message, body)
         except TimeoutError:
             self._selector.record_request(connection.hello.broker_id, self._loop.time() - seconds)
             raise RequestTimedOut(

@@ -54,10 +54,10 @@ class ClientConnector:
         self.has_changed_password = False
         self._changing_until = -inf
         self._principal = ""
-        self.settings = settings
+        self._settings = settings
         self._ssl = ssl
         self._tls: Reloading[SSLContext] | None = None
-        self.login = login
+        self._login = login
         max_seconds = _MAX_TOKEN_BACKOFF_SECONDS if login.obtains_tokens else MAX_BACKOFF_SECONDS
         self._backoff = LoginBackoff(connector or self._open_despite_change, boot_time, self._credentials, max_seconds)
 
@@ -67,7 +67,7 @@ class ClientConnector:
             if isinstance(ssl, str | bool):
                 ssl = await in_own_thread(client_tls, ssl if isinstance(ssl, str) else "")
             self._tls = reloading_tls(ssl)
-        await self.login.secret()
+        await self._login.secret()
 
     async def __call__(self, address: Address) -> Connection:
         try:
@@ -89,7 +89,7 @@ class ClientConnector:
         return None
 
     def uses_password_of(self, user: str) -> bool:
-        return self.login.tokens is None and self.login.user == user
+        return self._login.tokens is None and self._login.user == user
 
     @contextmanager
     def changing_password(self, password: str) -> Iterator[None]:
@@ -99,10 +99,10 @@ class ClientConnector:
             yield
         except BaseException as error:
             if not isinstance(error, FlyqError) or may_be_written(error):
-                self.login.secrets.replace(password, is_accepted=False)
+                self._login.secrets.replace(password, is_accepted=False)
             raise
         else:
-            self.login.secrets.replace(password, is_accepted=True)
+            self._login.secrets.replace(password, is_accepted=True)
             self.has_changed_password = True
         finally:
             self._changing_until = boot_time() + sum(_CHANGE_RETRY_SECONDS)
@@ -115,23 +115,17 @@ class ClientConnector:
     async def _confirm_login(self, connection: ClientConnection) -> None:
         """A certificate that belongs to no user opens an anonymous connection, so only a request shows the result."""
         try:
-            seconds = self.settings.connect_timeout_ms / 1000
+            seconds = self._settings.connect_timeout_ms / 1000
             await connection.call(apis.METADATA, MetadataRequest(topics=[]), MetadataResponse, timeout=seconds)
         except BaseException:
             connection.abort()
             raise
 
-    @property
-    def uses_tls(self) -> bool:
-        return bool(self._ssl)
-
-    async def tls_context(self) -> SSLContext | None:
-        if self._ssl and self._tls is None:
-            await self.start()
+    async def _context(self) -> SSLContext | None:
         return None if self._tls is None else await self._tls.current()
 
     async def _credentials(self) -> object:
-        return await self.tls_context(), await self.login.secret()
+        return await self._context(), await self._login.secret()
 
     async def _open_despite_change(self, address: Address) -> ClientConnection:
         for seconds in _CHANGE_RETRY_SECONDS:
@@ -147,10 +141,10 @@ class ClientConnector:
         async def open_with(context: SSLContext | None, is_new: bool = False) -> ClientConnection:
             connection = await open_connection(
                 address,
-                self.login,
-                client_id=self.settings.client_id,
+                self._login,
+                client_id=self._settings.client_id,
                 ssl=context,
-                timeout=self.settings.connect_timeout_ms / 1000,
+                timeout=self._settings.connect_timeout_ms / 1000,
                 advice=self.advice,
                 max_failure_delay_ms=max_failure_delay_ms,
             )

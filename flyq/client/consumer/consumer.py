@@ -33,7 +33,7 @@ from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
 from flyq.client.consumer.shortcut import with_shortcut
-from flyq.client.decoder_outages import MIN_RETRY_SECONDS
+from flyq.client.decoder_outages import MIN_RETRY_SECONDS, unavailable_schema
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering
 from flyq.client.producer.producer import Producer
@@ -656,8 +656,9 @@ class Consumer(Generic[K, V]):
             raise UsageError(f"count must be a non-negative integer, not {count!r}")
         tps = tuple(map(TopicPartition._make, partitions)) or tuple(self._require_fetcher().state.partitions)
         records: AsyncIterator[AnyRecord] = read_backwards(self._cluster, self.settings, tps, count)
+        deserializer, seconds = self._deserializer, self._cluster.settings.request_timeout_ms / 1000
         async for record in records:
-            yield record if self._deserializer is None else self._deserializer.deserialize(record)
+            yield record if deserializer is None else await deserializer.deserialize_waiting(record, seconds)
 
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
         """Commit offsets. If the commit fails for one partition, the others are still committed.
@@ -875,7 +876,8 @@ class Consumer(Generic[K, V]):
             fetcher = self._require_fetcher()
             self._raise_pending_error()
             if self._undecodable and (failed := self._current_undecodable()) and not failed.state.paused:
-                await self._retry_or_raise(failed, deadline)
+                if not await self._retry_or_raise(failed, deadline):
+                    return None
                 continue
             state = fetcher.state.next_ready()
             if state is None:
@@ -897,17 +899,23 @@ class Consumer(Generic[K, V]):
             elif state.error is not None and not fetcher.resolver.recover(state):
                 raise state.error.with_traceback(None)
 
-    async def _retry_or_raise(self, failed: _Undecodable, deadline: float | None) -> None:
-        """Raise the failure, unless it is an outage that the application has seen and there is time to wait."""
-        if failed.raised and (retry_at := failed.retry_at) is not None:
+    async def _retry_or_raise(self, failed: _Undecodable, deadline: float | None) -> bool:
+        """Raise the failure, unless it is an outage that the application has seen and there is time to wait.
+
+        A schema registry is waited for like a broker, without an error. Return False if the deadline ends that wait.
+        """
+        awaits_registry = (cause := unavailable_schema(failed.error)) is not None and cause.is_transient
+        if (failed.raised or awaits_registry) and (retry_at := failed.retry_at) is not None:
             if (now := self._loop.time()) >= retry_at:
                 self._undecodable = None
-                return
-            if deadline is not None:  # a loop that skips and polls again must not be a busy one
+                return True
+            if deadline is not None and not awaits_registry:  # a loop that skips and polls again must not be a busy one
                 deadline = max(deadline, failed.raised_at + MIN_RETRY_SECONDS)
             if deadline is None or now < deadline:
                 await self._require_fetcher().wait(retry_at if deadline is None else min(retry_at, deadline))
-                return
+                return True
+            if awaits_registry:
+                return False
         self._undecodable = failed._replace(raised=True, raised_at=self._loop.time())
         raise failed.error.with_traceback(None)
 

@@ -55,7 +55,8 @@ async def read_batches(
                 # The consumer's advice is to seek or skip, which the caller cannot do.
                 raise type(error)(f"{error.message.partition(';')[0]}; the read is incomplete", error.details) from None
             if deserializer is not None:
-                records, failure = deserializer.until_error(records)
+                seconds = consumer._cluster.settings.request_timeout_ms / 1000
+                records, failure = await deserializer.until_error_waiting(records, seconds)
             if records:
                 yield ConsumerBatch(records)
             if failure is not None:

@@ -149,8 +149,11 @@ class Attempts:
                     if type(error) is GeneratorExit and not _is_current(call):
                         token = None  # the task is being garbage collected, in another context
                         raise
-                    failure = await self._failure(call, error)
-                    break
+                    if not (outcome := await self._failure(call, error)).is_pending:
+                        failure = outcome
+                        break
+                    await self._wait_for_schema(call, outcome)
+                    continue
                 if series is None or not self._reuses_calls or not series.advance(call):
                     break
         finally:
@@ -162,6 +165,13 @@ class Attempts:
         if not call.is_unconfirmed:
             self._report(call, failure is None)
         return failure
+
+    async def _wait_for_schema(self, call: Call, pending: Failure) -> None:
+        call.started = inf  # the time limit does not pay for a slow registry
+        await asyncio.sleep(pending.delay or 0)
+        if call.is_abandoned:
+            raise Abandoned
+        call.started = boot_time()
 
     def _call_handler(self, call: Call) -> Any:
         """Return the handler's result, which may be awaitable."""

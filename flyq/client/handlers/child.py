@@ -147,8 +147,8 @@ class ChildServer:
         with self._spans.process(record, number):
             call = Call(record, number, self._retry.attempts)
             failure: Failure | None = run_in_copy(copy_context(), partial(self._attempt, call))
-            if failure is None:
-                return None
+            if failure is None or failure.is_pending:
+                return failure
             self._spans.failed(record, failure.error, failure.summary)
             may_run_again = failure.is_retriable or failure.postpone_ms is not None
             return failure if may_run_again else self._logged(record, failure)
@@ -243,7 +243,11 @@ class _ChildProducer(RemoteProducer):
 
     def _send(self, method: str, topic: str, value: Any, options: dict[str, Any]) -> Any:
         if (serializer := self._output.serializer) is not None:
-            value = serializer.serialize_many(value) if method == "send_many" else self._serialize(value, options)
+            value = (
+                serializer.serialize_many(topic, value)
+                if method == "send_many"
+                else self._serialize(topic, value, options)
+            )
         topic, value, options = _builtin((topic, value, options))
         if (tracer := tracing.active()) is None:
             return super()._send(method, topic, value, options)
@@ -259,13 +263,13 @@ class _ChildProducer(RemoteProducer):
         span.end()
         return result
 
-    def _serialize(self, value: Any, options: dict[str, Any]) -> Any:
+    def _serialize(self, topic: str, value: Any, options: dict[str, Any]) -> Any:
         """Return the value's bytes, and replace the key in `options` with its bytes."""
         serializer = self._output.serializer
         assert serializer is not None
         try:
-            options["key"] = serializer.key(options.get("key"))
-            return serializer.value(value)
+            options["key"] = serializer.key(topic, options.get("key"))
+            return serializer.value(topic, value)
         except InvalidRecord as error:
             if self._output.is_exactly_once:  # the attempt fails even if the handler catches this
                 self._call.lose_output(error)

@@ -189,8 +189,10 @@ class ChildPool:
         assert isinstance(message, Finished)
         child.take_start()
         child.is_busy = False
-        child.calls += 1
-        if message.is_reusable and child.calls != self._settings.max_jobs and not self._is_too_large(child):
+        is_pending = message.failure is not None and message.failure.is_pending  # a new child would fetch again
+        child.calls += not is_pending
+        may_continue = is_pending or (child.calls != self._settings.max_jobs and not self._is_too_large(child))
+        if message.is_reusable and may_continue:
             self._idle.put_nowait(child)
         else:
             child.retired.set()

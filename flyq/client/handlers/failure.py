@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, NamedTuple, TypeVar, cast
 
+from flyq.client.decoder_outages import unavailable_schema
 from flyq.client.error_causes import members_of, with_causes
 from flyq.client.handler_batches import undecodable_index
 from flyq.client.handlers.call import Call
@@ -67,6 +68,7 @@ class Failure(NamedTuple):
         is_refusal: Whether a record that the handler sent is invalid, so that sending it again cannot succeed.
         is_too_slow: Whether it has exceeded the time limit.
         undecodable_index: The place in a `HandlerBatch` of a record that could not be decoded. The handler did not run.
+        is_pending: Whether the record's schema is being fetched. The same attempt continues after `delay`.
     """
 
     error: BaseException | None
@@ -89,6 +91,7 @@ class Failure(NamedTuple):
     is_refusal: bool = False
     is_too_slow: bool = False
     undecodable_index: int | None = None
+    is_pending: bool = False
 
     @property
     def for_log(self) -> BaseException | str:
@@ -151,6 +154,8 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
         return error.failure
     if type(error) is Postpone:
         return assess(error.reason, call, retry)._replace(postpone_ms=error.delay_ms, wait_limit=error.limit)
+    if (lookup := unavailable_schema(error)) is not None and lookup.is_pending:
+        return Failure(None, "", "", "", b"", delay=lookup.seconds, is_pending=True)
     if (index := _or_default(lambda: undecodable_index(call.record, error), None)) is not None:
         return describe(error)._replace(undecodable_index=index)
     if issubclass(type(error), Exception):

@@ -348,7 +348,7 @@ class HandlerRun(ABC):
 
     def _report_outage(self, record: ConsumerRecord, attempt: int, failure: Failure, seconds_left: float) -> None:
         """Report an attempt that is repeated because of an outage."""
-        if failure.is_declared_outage:
+        if failure.is_declared_outage and not failure.is_decoder_outage:
             reason = f"{'--outage-on' if self._is_supervised else 'outage_on'} makes this an outage"
             end = "until the outage ends"
         else:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from gzip import BadGzipFile
 from typing import NamedTuple
 
+from flyq.client.decoder_outages import unavailable_schema
 from flyq.client.error_causes import members_of, with_causes
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.control import Fail, RetryAfter
@@ -32,6 +33,8 @@ def classify(error: BaseException, call: Call, retry: Retry) -> Verdict:
         members = members_of(error)
         is_retriable, delay = _next_attempt(members, [error, *members], call, retry)
         return Verdict(is_retriable, delay, is_declared_outage=is_caused_by(error, retry.outage_on))
+    if unavailable_schema(error) is not None:  # FlyQ's own codec is certain of it, so no attempt is used
+        return Verdict(call.number < call.limit, error.retry_after, is_decoder_outage=True, is_declared_outage=True)
     causes, is_decoder_outage = list(with_causes(error)), error.retry_after is not None
     may_be_malformed = not is_decoder_outage and not any(isinstance(each, OSError) and each.errno for each in causes)
     # Decompressors and image libraries raise `OSError` for bad data, so only a narrower class shows an outage.

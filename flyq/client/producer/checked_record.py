@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from flyq.client.deferred import Deferred
 from flyq.host import raw
 from flyq.model.cbor import decode
 from flyq.model.errors import InvalidRecord
@@ -46,6 +47,8 @@ def check_send_timestamp(timestamp: int | datetime) -> int:
 
 def _length(item: Any, role: str) -> raw.i64:
     if type(item) is not bytes:
+        if type(item) is Deferred:
+            return item.size
         raise InvalidRecord(f"a {role} must be bytes or None, not {type(item).__name__}")
     data: bytes = item
     return len(data)
@@ -156,6 +159,21 @@ class CheckedRecord:
         timestamp = None if self.timestamp == NO_TIMESTAMP else self.timestamp
         return self.topic, self.value, self.key, self.decoded_headers(), self.partition, timestamp
 
+    def complete(self) -> None:
+        """Replace a `Deferred` key or value with its bytes. Raises `InvalidRecord`."""
+        key: Any = self.key
+        value: Any = self.value
+        if type(key) is Deferred:
+            self.key = key.complete()
+            self.size += len(self.key) - key.size
+        if type(value) is Deferred:
+            self.value = value.complete()
+            self.size += len(self.value) - value.size
+
+    def is_deferred(self) -> bool:
+        fields: tuple[Any, Any] = self.key, self.value
+        return Deferred in map(type, fields)
+
     def copy(self) -> CheckedRecord:
         other: CheckedRecord = CheckedRecord.__new__(CheckedRecord)
         other.topic, other.value, other.key, other.headers = self.topic, self.value, self.key, self.headers
@@ -179,6 +197,8 @@ def fields_of(topic: Any, item: Any, partition: Any) -> Record:
         return topic, item[1], item[0], item[2] if len(item) == 3 else None, partition, None
     if isinstance(item, Message):
         return topic, item.value, item.key, item.headers, partition, item.timestamp
+    if type(item) is Deferred:
+        return topic, item, None, None, partition, None
     if isinstance(item, InvalidRecord):  # stands for a record whose serializer failed
         raise item
     raise InvalidRecord(

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 
 from flyq.client.error_causes import with_causes
+from flyq.client.serialization import MISUSED_CODEC
 from flyq.model.errors import FencedProducer, FlyqError, UsageError
 
 _DETAILS = {"api": "transactions"}
@@ -27,8 +28,9 @@ def misuse(message: str) -> UsageError:
 
 
 def affects_every_record(error: BaseException) -> bool:
-    """Whether a handler's error is, or was raised because of, a `misuse` or a fenced producer."""
+    """Whether a handler's error is, or was raised because of, a `misuse`, a misused codec or a fenced producer."""
     return any(
-        isinstance(cause, FencedProducer) or (isinstance(cause, UsageError) and cause.details == _DETAILS)
+        isinstance(cause, FencedProducer)
+        or (isinstance(cause, UsageError) and cause.details in (_DETAILS, MISUSED_CODEC))
         for cause in with_causes(error)
     )

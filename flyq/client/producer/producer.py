@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import datetime, timedelta
-from functools import wraps
+from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Generic, TypeVar, cast
 
@@ -26,7 +26,7 @@ from flyq.client.producer.transaction import Transaction
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
-from flyq.client.serialization import RecordSerializer, as_sequence
+from flyq.client.serialization import RecordSerializer, preparing
 from flyq.client.settings import ProducerSettings
 from flyq.model.errors import (
     UsageError,
@@ -80,7 +80,7 @@ class Producer(Generic[K, V]):
         self.settings = settings
         # A transactional writer serializes by itself, because a failure must abort the transaction.
         self._serializer = serializer if settings.transactional_id is None else None
-        self._prepare = as_sequence if serializer is None else serializer.serialize_many
+        self._prepare = partial(preparing, serializer)
         self._tracing = SendTracing(cluster.settings.client_id, self._disable_fast_path)
         # The writer's fast paths, for records that need no transaction or span.
         self._appender: Appender | None = None
@@ -91,7 +91,7 @@ class Producer(Generic[K, V]):
             self._writer = TransactionalWriter(cluster, settings, serializer)
             self._report_calls_at_once()
             return
-        self._writer = writer = Writer(cluster, settings)
+        self._writer = writer = Writer(cluster, settings, serializer=serializer)
         writer.sender.use_fence(self._timeout_fence)
         self._owner = writer.owner
         self._appender, self._send_appender = writer.appender, writer.send_appender
@@ -196,7 +196,7 @@ class Producer(Generic[K, V]):
             FlyqError: See `send`.
         """
         if self._serializer is not None:
-            key, value = self._serializer.key(key), self._serializer.value(value)
+            key, value = self._serializer.key(topic, key), self._serializer.value(topic, value)
         appender = self._appender
         if appender is not None and self._owner.verified:
             delivery = appender.send(topic, value, key, headers, partition, timestamp)
@@ -237,7 +237,7 @@ class Producer(Generic[K, V]):
             ClientClosed: The producer is closed.
         """
         if self._serializer is not None:
-            key, value = self._serializer.key(key), self._serializer.value(value)
+            key, value = self._serializer.key(topic, key), self._serializer.value(topic, value)
         appender = self._send_appender
         if appender is not None and self._owner.verified:
             delivery = appender.send(topic, value, key, headers, partition, timestamp)
@@ -277,7 +277,7 @@ class Producer(Generic[K, V]):
             FlyqError: The broker rejected the record, or `send` failed.
         """
         if self._serializer is not None:
-            key, value = self._serializer.key(key), self._serializer.value(value)
+            key, value = self._serializer.key(topic, key), self._serializer.value(topic, value)
         record = (topic, value, key, headers, partition, timestamp)
         if (trace := self._tracing.start()) is not None:
             return await trace.watch(self._writer.send_and_wait(trace.add_to(record)))
@@ -317,8 +317,10 @@ class Producer(Generic[K, V]):
     ) -> Coroutine[Any, Any, SendResults]:
         self._writer.failures.note_send()
         if (trace := self._tracing.start()) is not None:
-            return trace.watch(self._writer.send_many(topic, records, partition, trace.add_after(self._prepare, topic)))
-        return self._writer.send_many(topic, records, partition, self._prepare)
+            return trace.watch(
+                self._writer.send_many(topic, records, partition, trace.add_after(self._prepare(topic), topic))
+            )
+        return self._writer.send_many(topic, records, partition, self._prepare(topic))
 
     async def room(self, size: int = 1) -> None:
         """Wait for buffer space, in FIFO order with other callers.

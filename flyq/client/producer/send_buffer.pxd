@@ -16,7 +16,7 @@ cdef class _Topic:
 
 @cython.final
 cdef class SendBuffer:
-    cdef object _cluster, _max_bytes, _lookup_seconds, _check_size
+    cdef object _cluster, _max_bytes, _lookup_seconds, _check_size, _serializer
     cdef dict _topics, _partition_counts
 
     cpdef add(self, AttemptOutput attempt, tuple fields, serializer=*)

@@ -31,7 +31,7 @@ _NO_TIMESTAMP = checked_record.NO_TIMESTAMP
 class _Topic:
     """A topic's limits, and the completed `Delivery` that `add` returns for all of its records.
 
-    `limit` is the largest `record_size` that needs no exact check, or -1 if the topic's metadata is not cached.
+    `limit` is the largest `record_size` that needs no exact check, or -1 if its metadata or schemas are not known yet.
     """
 
     __slots__ = ("delivery", "limit", "partitions")
@@ -47,8 +47,13 @@ class SendBuffer:
     """Validates and buffers the sends of one producer's attempts. Any thread may call `add`."""
 
     def __init__(
-        self, cluster: Cluster, settings: ProducerSettings, check_size: Callable[[str, int, CheckedRecord], None]
+        self,
+        cluster: Cluster,
+        settings: ProducerSettings,
+        check_size: Callable[[str, int, CheckedRecord], None],
+        serializer: RecordSerializer | None = None,
     ) -> None:
+        self._serializer = serializer
         self._cluster = cluster
         self._max_bytes = int(min(settings.max_record_bytes, settings.buffer_memory, 2**62))
         self._lookup_seconds = settings.delivery_timeout_ms / 1000
@@ -97,7 +102,7 @@ class SendBuffer:
 
     def _describe(self, name: Any) -> _Topic:
         view = self._cluster.cache.topics.get(name)
-        if view is None:
+        if view is None or (self._serializer is not None and not self._serializer.is_prepared(name)):
             return _Topic(name, -1, 0)
         self._partition_counts[name] = len(view.partitions)
         topic = self._topics[name] = _Topic(name, self._limit(view) - EMPTY_SIZE, len(view.partitions))
@@ -121,8 +126,11 @@ class SendBuffer:
         topic, partition = record.topic, record.partition
         try:
             view = await self._cluster.topic(topic, timeout=self._lookup_seconds)
+            if self._serializer is not None:
+                await self._serializer.prepare(topic, self._lookup_seconds)
         except FlyqError as error:
             raise type(error)(error.message, error.details | {OUTPUT_TOPIC: topic}) from None
+        record.complete()
         self._partition_counts[topic] = len(view.partitions)
         self._check_size(topic, self._limit(view), record)
         if partition is not None and not 0 <= partition < len(view.partitions):

@@ -67,11 +67,11 @@ class TransactionalWriter:
         self.failures = FailedRecords(False, cluster.producers.add_failure)  # a transaction raises its own failures
         self._new_writer()
         self.final_flush = FinalFlush(cluster, settings, self.failures, self.accumulator)
-        self.buffer = SendBuffer(cluster, settings, self.accumulator.check)
+        self.buffer = SendBuffer(cluster, settings, self.accumulator.check, serializer)
 
     def _new_writer(self) -> None:
         self._sequencer = TransactionSequencer()
-        self._writer = Writer(self.cluster, self.settings, self._sequencer)
+        self._writer = Writer(self.cluster, self.settings, self._sequencer, self._serializer)
         self.accumulator, self.sender = self._writer.accumulator, self._writer.sender
 
     async def start(self) -> None:

@@ -1,4 +1,4 @@
-"""Buffers a producer's records, in order, while the metadata of their topic is fetched.
+"""Buffers a producer's records, in order, while the metadata of their topic is fetched and its schemas are registered.
 
 Once the metadata arrives, the records are routed: each is assigned a partition and appended to a batch.
 """
@@ -18,6 +18,7 @@ from flyq.client.producer.checked_record import CheckedRecord
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
 from flyq.client.producer.timeout_fence import WHOLE_TOPIC, fenced_error
+from flyq.client.serialization import RecordSerializer
 from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
 
@@ -53,7 +54,9 @@ class Unrouted:
         sender: Sender,
         lookup_timeout: float,
         on_done: Callable[[], None],
+        schemas: RecordSerializer | None = None,
     ) -> None:
+        self._schemas = schemas
         self._cluster = cluster
         self._accumulator = accumulator
         self._sender = sender
@@ -146,6 +149,9 @@ class Unrouted:
     async def _route(self, topic: str) -> None:
         try:
             queues = await self._sender.topics.look_up(topic, self._lookup_timeout)
+            if self._schemas is not None and not self._schemas.is_prepared(topic):  # never for a misspelled topic
+                await self._schemas.prepare(topic, self._lookup_timeout)
+                queues = await self._sender.topics.look_up(topic, self._lookup_timeout)
         except FlyqError as error:
             self._finish(topic, error)
             return
@@ -198,6 +204,8 @@ class Unrouted:
         for delivery, record, reserved in entry.records:
             self._accumulator.buffer_memory += credit
             try:
+                if self._schemas is not None:
+                    record.complete()
                 batch = self._accumulator.append(queues, record, open_batch)
                 delivery._index = len(batch.values) - 1
             except APPLICATION_ERRORS as error:  # a custom partitioner may raise anything

@@ -27,7 +27,7 @@ from flyq.client.producer.sender import Sender
 from flyq.client.producer.sequences import Sequencer
 from flyq.client.producer.unrouted import Unrouted
 from flyq.client.records import RecordMetadata
-from flyq.client.serialization import Prepare, Record
+from flyq.client.serialization import Prepare, Record, RecordSerializer
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import SystemClock
 from flyq.model.errors import (
@@ -62,8 +62,11 @@ class Writer:
         cluster: Cluster,
         settings: ProducerSettings,
         sequencer: Sequencer | None = None,
+        serializer: RecordSerializer | None = None,
     ) -> None:
         self.settings = settings
+        # A topic opens only once this has prepared it, so a `Deferred` waits in `unrouted`.
+        self._schemas = serializer if serializer is not None and serializer.schema_writers else None
         self._cluster = cluster
         self._wall_ms = SystemClock().wall_ms
         self.replaced_send_nowait: Callable[[], Callable[..., Delivery] | None] = lambda: None
@@ -86,8 +89,9 @@ class Writer:
         self.owner = LoopOwner()
         self._time = self._loop.time
         self._topics = self.sender.topics.open
+        seconds = settings.delivery_timeout_ms / 1000
         self.unrouted = Unrouted(
-            cluster, self.accumulator, self.sender, settings.delivery_timeout_ms / 1000, self._grant_buffer_space
+            cluster, self.accumulator, self.sender, seconds, self._grant_buffer_space, self._schemas
         )
         self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._running_sends: dict[asyncio.Future[Delivery | None], None] = {}
@@ -121,6 +125,8 @@ class Writer:
         queues = self._topics.get(record.topic) if isinstance(record.topic, str) else None
         if queues is None:
             return self._buffer_unrouted(record)
+        if self._schemas is not None:  # the topic may have opened while the record waited for space
+            record.complete()
         try:
             batch = self.accumulator.append(queues, record, self._open_batch)
         except _STALE_METADATA_ERRORS:
@@ -151,7 +157,8 @@ class Writer:
         if (queues := self.sender.topics.cached(record.topic)) is None:
             return
         try:
-            self.accumulator.check(queues.name, queues.record_limit, record)
+            if self._schemas is None or not record.is_deferred():
+                self.accumulator.check(queues.name, queues.record_limit, record)
             if record.partition is not None:
                 queues.queue(record.partition)
         except _STALE_METADATA_ERRORS:
@@ -311,7 +318,8 @@ class Writer:
     async def send_many(
         self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
     ) -> SendResults:
-        records = prepare(records)
+        if self._schemas is None:
+            records = prepare(records)
         check_destination(topic, partition)
         if self._closing:
             raise ClientClosed("the producer is closed")
@@ -321,6 +329,8 @@ class Writer:
             queues = self._topics.get(topic) or await self._queues(topic)
             queues.pending_calls += 1
             try:
+                if self._schemas is not None:  # only now are the topic's schemas known
+                    records = prepare(records)
                 return await self._send_all(queues, records, partition)
             finally:
                 queues.pending_calls -= 1

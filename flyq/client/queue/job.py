@@ -12,7 +12,7 @@ from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.records import AnyRecord, ConsumerRecord
 from flyq.client.serialization import RecordDeserializer
-from flyq.model.errors import InvalidRecord, UsageError
+from flyq.model.errors import InvalidRecord, UndecodableRecord, UsageError
 from flyq.model.messages.share import ACCEPT, REJECT, RELEASE
 from flyq.records.type_variables import K, V
 
@@ -30,6 +30,7 @@ class Job(Generic[K, V]):
         self._record: AnyRecord = locked.record
         self._deserializer = deserializer
         self._acknowledge = acknowledge
+        self._failure: UndecodableRecord | None = None
 
     @property
     def record(self) -> ConsumerRecord[K, V]:
@@ -41,9 +42,20 @@ class Job(Generic[K, V]):
         """
         if self._locked.refusal:
             raise InvalidRecord(self._locked.refusal, position_of(self._locked.record))
+        if self._failure is not None:
+            raise self._failure
         if self._deserializer is not None:
             self._record, self._deserializer = self._deserializer.deserialize(self._locked.record), None
         return self._record
+
+    async def _fetch_schemas(self) -> None:
+        """Decode the record now if that may have to wait, which the property `record` cannot."""
+        if self._deserializer is not None and self._deserializer.schema_readers:
+            try:
+                self._record = await self._deserializer.deserialize_waiting(self._locked.record, 0)
+            except UndecodableRecord as error:
+                self._failure = error
+            self._deserializer = None
 
     @property
     def attempt(self) -> int:

@@ -323,7 +323,14 @@ class Worker(Generic[K, V]):
                     if self._warn_if_unacknowledged and jobs.running_count >= _UNACKNOWLEDGED_JOBS:
                         self._warn_if_unacknowledged = False
                         log.warning(_UNACKNOWLEDGED, jobs.running_count)
-                    return Job(locked, self._deserializer, self._acknowledge)
+                    job: Job[K, V] = Job(locked, self._deserializer, self._acknowledge)
+                    try:
+                        if self._deserializer is not None:
+                            await job._fetch_schemas()
+                    except BaseException:
+                        self._return_unseen(job)
+                        raise
+                    return job
                 shared.wake_driver()
                 self._changed.clear()
                 await self._changed.wait()

@@ -14,7 +14,7 @@ from django.db.models import Case, CharField, F, Func, Max, When
 from django.db.models.functions import Cast, Coalesce, Length
 from django.utils import timezone
 
-from flyq.client.serialization import RecordSerializer, Serializer
+from flyq.client.serialization import RecordSerializer, Serializer, wait_in_own_loop
 from flyq.model.errors import UsageError
 from flyq.outbox import mysql
 from flyq.outbox.django.writing import in_transaction, insert, objects, warn_if_data_may_be_elsewhere
@@ -55,7 +55,7 @@ def publish(
     """
     if not in_transaction(connection := db.connections[using]):
         raise UsageError(f"{NOT_IN_TRANSACTION}; put both in `with transaction.atomic():`")
-    serializer = RecordSerializer.of(key_serializer, value_serializer)
+    serializer = RecordSerializer.of(key_serializer, value_serializer, wait=wait_in_own_loop)
     if using == db.DEFAULT_DB_ALIAS:  # any other alias is the caller's own choice
         warn_if_data_may_be_elsewhere(
             using, "if the data is there, pass that alias as `using` to atomic() and publish()"

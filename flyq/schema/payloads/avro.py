@@ -36,24 +36,25 @@ class AvroPayloads(Payloads):
             raise ValueError(f"{len(payload) - stream.tell()} bytes are left after the Avro data")
         return value
 
-    def encode(self, value: Any) -> bytes:
+    def encode(self, value: Any, has_tuples: bool = False) -> bytes:
+        """In a union, a pair is a branch's name and its value, unless `has_tuples` says that it is an array."""
         # fastavro would write 1.5 as 1, None as false, and a string as an array of characters. Its validation takes
         # twice as long as writing, so that runs only for data with unusual types.
         try:
             msgspec.convert(value, self._usual_type)
         except msgspec.ValidationError:
-            self._validate(value)
+            self._validate(value, has_tuples)
         stream = BytesIO()
         try:
-            schemaless_writer(stream, self.parsed, value, strict_allow_default=True)
+            schemaless_writer(stream, self.parsed, value, strict_allow_default=True, disable_tuple_notation=has_tuples)
         except (TypeError, ValueError, AttributeError):
-            self._validate(value)  # its error names the field
+            self._validate(value, has_tuples)  # its error names the field
             raise
         return stream.getvalue()
 
-    def _validate(self, value: Any) -> None:
+    def _validate(self, value: Any, has_tuples: bool) -> None:
         try:
-            validate(value, self.parsed)
+            validate(value, self.parsed, disable_tuple_notation=has_tuples)  # type: ignore[call-arg]
         except ValidationError as error:
             raise ValueError("; ".join(map(str, error.errors[:3]))) from None
 

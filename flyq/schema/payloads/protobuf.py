@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from copy import copy
 from functools import cache
 from io import BytesIO
-from typing import Any
+from typing import Any, Self
 
 from fastavro import schemaless_reader, schemaless_writer
 from google.protobuf import descriptor_pb2, json_format, message_factory
 from google.protobuf.message import Message
 
+from flyq.model.errors import UsageError
 from flyq.schema.payloads.base import Payloads
 
 _MAX_NESTING = 100
@@ -20,7 +22,7 @@ _MAX_DEFAULT_FIELDS = 2**21
 
 
 class ProtobufPayloads(Payloads):
-    """A dict is written as the file's first message, unless `message` names another."""
+    """A dict is written as the file's first message, unless `of_message` chooses another."""
 
     def __init__(self, schema: Any) -> None:
         self.file = file = schema.file
@@ -30,6 +32,7 @@ class ProtobufPayloads(Payloads):
         """The message descriptors, by their indexes."""
         self._indexes = {kind.full_name: _write_indexes(path) for path, kind in self.types.items()}
         self._class_of = cache(message_factory.GetMessageClass)
+        self._dict_path: tuple[int, ...] = (0,)
         self._widest = _most_fields(file)
 
     def split(self, payload: bytes) -> tuple[Any, bytes]:
@@ -43,22 +46,25 @@ class ProtobufPayloads(Payloads):
         kind, body = self.split(payload)
         return self._class_of(kind).FromString(body)
 
-    def encode(self, value: Any, message: str = "") -> bytes:
+    def encode(self, value: Any) -> bytes:
         if not isinstance(value, Message):
             if not isinstance(value, dict):
                 raise TypeError(f"expected an object with the message's fields, not {type(value).__name__}")
-            empty = self._class_of(self.message_type(message))()
+            empty = self._class_of(self.types[self._dict_path])()
             value = json_format.ParseDict(value, empty, descriptor_pool=self.file.pool)
         if (indexes := self._indexes.get(value.DESCRIPTOR.full_name)) is None:
             raise TypeError(f"the schema has no message {value.DESCRIPTOR.full_name}")
         # Equal keys must have equal bytes.
         return indexes + bytes(value.SerializeToString(deterministic=True))
 
-    def message_type(self, name: str) -> Any:
-        for kind in self.types.values():
-            if name in ("", kind.full_name, kind.full_name.removeprefix(f"{self.file.package}.")):
-                return kind
-        raise ValueError(f"the schema has no message {name}".rstrip())
+    def of_message(self, name: str) -> Self:
+        """Return a copy that writes dicts as the message with this name. Raises `UsageError`."""
+        for path, kind in self.types.items():
+            if name in (kind.full_name, kind.full_name.removeprefix(f"{self.file.package}.")):
+                chosen = copy(self)
+                chosen._dict_path = path
+                return chosen
+        raise UsageError(f"the schema has no message {name}; it has {', '.join(list(self._indexes)[:20])}")
 
     def to_dict(self, message: Message) -> Any:
         """Use Protobuf's JSON form, but with the schema's field names, default values and unquoted integers."""

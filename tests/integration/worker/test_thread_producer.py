@@ -10,7 +10,6 @@ import pytest
 
 import flyq
 from flyq.client.handlers.call import Call, current_call
-from flyq.client.serialization import RecordSerializer
 from flyq.errors import ClientClosed, ClientForked, DeliveryFailed, NotAuthorized, RecordTooLarge, UsageError
 from flyq.protocol import apis
 from flyq.worker.thread_producer import thread_producer
@@ -33,7 +32,7 @@ async def client(fake):
 
 @pytest.fixture
 async def producer(client):
-    async with thread_producer(client, None) as producer:
+    async with thread_producer(client) as producer:
         await asyncio.to_thread(producer.send_and_wait, "t", b"first")
         yield producer
 
@@ -55,7 +54,7 @@ async def test_sends_need_no_running_loop_and_wake_it_once(fake, client, monkeyp
         for value in values:
             producer.send("t", value)._notify(lambda: None)
 
-    async with thread_producer(client, None) as producer:
+    async with thread_producer(client) as producer:
         wake = loop.call_soon_threadsafe
         monkeypatch.setattr(loop, "call_soon_threadsafe", lambda *a, **k: wake_ups.append(wake(*a, **k)))
         run_while_the_loop_is_blocked(send)
@@ -105,7 +104,7 @@ async def test_closing_waits_for_the_callbacks_of_other_threads(client):
         time.sleep(0.02)
         calls.append(delivery.result().offset)
 
-    async with thread_producer(client, None) as producer:
+    async with thread_producer(client) as producer:
         run_while_the_loop_is_blocked(lambda: producer.send("t", b"1").add_done_callback(callback))
     assert calls == [0]
 
@@ -151,7 +150,7 @@ async def test_one_thread_at_a_time_is_in_a_codec(client):
         inside.pop()
         return value.encode()
 
-    async with thread_producer(client, RecordSerializer.of(encode, encode)) as producer:
+    async with thread_producer(client, encode, encode) as producer:
         await asyncio.gather(*(asyncio.to_thread(producer.send, "t", "value", key="key") for _ in range(4)))
     assert counts == [1] * 8
 
@@ -159,7 +158,7 @@ async def test_one_thread_at_a_time_is_in_a_codec(client):
 async def test_closing_raises_unread_failures(fake, client):
     fake.always[apis.PRODUCE.name] = NotAuthorized()
     with pytest.raises(DeliveryFailed):
-        async with thread_producer(client, None) as producer:
+        async with thread_producer(client) as producer:
             await asyncio.to_thread(producer.send, "t", b"")
 
 
@@ -167,7 +166,7 @@ async def test_an_error_limits_closing(fake):
     fake.always[apis.PRODUCE.name] = HANG
     async with flyq.connect(fake.address, close_timeout_ms=50) as client:
         with pytest.raises(ZeroDivisionError):
-            async with thread_producer(client, None) as producer:
+            async with thread_producer(client) as producer:
                 delivery = await asyncio.to_thread(producer.send, "t", b"")
                 raise ZeroDivisionError
     assert isinstance(delivery.exception(), ClientClosed)

@@ -72,7 +72,7 @@ def test_avro_survives_its_json_form(kind, value):
     assert payloads.to_json(PREFIX + payloads.from_json({"x": value})) == {"x": value}
 
 
-@pytest.mark.parametrize("schema", ["string", ["null", "string"]])
+@pytest.mark.parametrize("schema", ["string", {"type": "string"}, ["null", "string"], [record(a="int"), "string"]])
 def test_an_avro_schema_need_not_be_a_record(schema):
     assert avro(schema).to_json(PREFIX + avro(schema).from_json("é")) == "é"
 
@@ -141,9 +141,9 @@ def test_protobuf_finds_its_message_by_the_indexes():
     assert payloads.from_json({"id": 5}) == b"\0\x08\x05"
     assert payloads.to_json(PREFIX + b"\0\x08\x05") == {"id": 5, "user_name": ""}
     assert payloads.to_json(PREFIX + b"\2\0\x08\x05")["id"] == 5
-    assert payloads.encode({"ok": True}, "Second.Inner") == b"\4\2\2\x08\1"
+    assert payloads.of_message("Second.Inner").encode({"ok": True}) == b"\4\2\2\x08\1"
     assert payloads.to_json(PREFIX + b"\4\2\2\x08\1") == {"ok": True}
-    for hostile in (b"", b"\2\x20", b"\1", varint(2**30), b"\0\xff"):
+    for hostile in (b"", b"\2\x20", b"\2\1", b"\1", varint(2**30), b"\0\xff"):
         with pytest.raises(SchemaMismatch):
             payloads.to_json(PREFIX + hostile)
 

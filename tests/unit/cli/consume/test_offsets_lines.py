@@ -41,7 +41,7 @@ async def test_a_commit_and_its_tombstone() -> None:
     found, client = lines("value"), FakeClient()
     records = [record(encode_key(b"g\x00", 4, 1), encode_value(ENTRY)), record(encode_key(b"g", 8, 1), None)]
     for _ in range(3):
-        await found.fetch_topic_names(cast(Any, client), records)
+        await found.prepare(cast(Any, client), records)
     assert client.request_count == 1  # a deleted topic is not requested again
     shown = json.loads(found.format_record(records[0]))
     assert shown == {

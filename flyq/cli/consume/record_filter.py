@@ -1,0 +1,49 @@
+"""`--key` and `--header` of `flyq consume` and `flyq tail`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flyq.cli.common.input import argument_bytes, parse_header
+from flyq.cli.common.record_codecs import RecordCodecs
+from flyq.client.records import ConsumerRecord
+
+if TYPE_CHECKING:
+    from flyq.client.cluster.cluster import Cluster
+
+
+class RecordFilter:
+    """A key with a schema matches by its bytes, by its JSON, or by its text if it is a string."""
+
+    def __init__(self, key: str | None, headers: Sequence[str], codecs: RecordCodecs) -> None:
+        self._key = None if key is None else argument_bytes(key)
+        self._headers = [parse_header(text) for text in headers]
+        self.is_active = key is not None or bool(headers)
+        is_raw = key is None or "key" not in {*codecs.automatic, *codecs.chosen}
+        self._keys = RecordCodecs({}, () if is_raw else ("key",))
+
+    async def select(self, cluster: Cluster, records: list[ConsumerRecord]) -> list[ConsumerRecord]:
+        """Return the records that match. Raises `UndecodableRecord` during an outage of the registry."""
+        if self._headers:
+            records = list(filter(self._has_headers, records))
+        if self._key is None:
+            return records
+        if not self._keys.finds_ids(records):
+            return [record for record in records if record.key == self._key]
+        await self._keys.prepare(cluster, records)
+        return list(filter(self._has_key, records))
+
+    def _has_headers(self, record: ConsumerRecord) -> bool:
+        return all(
+            any(name == wanted and (value is None or found == value) for name, found in record.headers)
+            for wanted, value in self._headers
+        )
+
+    def _has_key(self, record: ConsumerRecord) -> bool:
+        decoded = self._keys.json(record, "key")
+        if decoded is not None and decoded.startswith(b'"') and msgspec.json.decode(decoded).encode() == self._key:
+            return True
+        return self._key in (record.key, decoded)

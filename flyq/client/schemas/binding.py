@@ -1,0 +1,143 @@
+"""Reads and writes with a `SchemaCodec`, for one consumer or producer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+from typing import Any
+
+import msgspec
+
+from flyq.client.deferred import Deferred
+from flyq.client.schemas.cache import MAX_CACHED, SchemaCache, parse_response
+from flyq.client.schemas.registry import Registry, subject_path
+from flyq.codecs import SchemaCodec
+from flyq.model.errors import FlyqError, NotRegistered, RegistryUnavailable, SchemaMismatch, UsageError
+from flyq.schema import framing
+from flyq.schema.codec import OwnSchema
+from flyq.schema.definition import Definition, SchemaType
+from flyq.schema.derive import all_imports, descriptor_text, own_imports
+from flyq.schema.framing import PREFIX_SIZE
+from flyq.schema.models import Decode, Encode
+
+Access = Callable[[], SchemaCache] | None
+
+
+class _Registration(msgspec.Struct):
+    id: int
+    version: int = 0
+
+
+def _cache_finder(codec: SchemaCodec[Any], access: Access) -> Callable[[], SchemaCache]:
+    """A client may connect only later, and again after a fork."""
+    if codec._registry:
+        if not codec._caches:
+            from flyq.client.schemas.http_registry import HttpRegistry
+
+            codec._caches.append(SchemaCache(HttpRegistry(codec._registry, codec._ssl)))
+        return lambda: codec._caches[0]
+    if access is None:
+        raise UsageError("there is no client here whose registry the codec could use; pass registry= to codecs.schema")
+    return access
+
+
+class SchemaReader:
+    def __init__(self, codec: SchemaCodec[Any], access: Access) -> None:
+        self._objects = codec._objects
+        self._cache = _cache_finder(codec, access)
+        # A model supplies its own defaults, and its class name need not be that of the writer's record.
+        own = codec._own
+        self._own = own.payloads if isinstance(own, OwnSchema) and not own.is_derived else None
+        self._decoders: dict[bytes, Decode] = {}
+
+    def decode(self, data: bytes) -> Any:
+        """Never waits. Raises `SchemaUnavailable` if the record is not to blame."""
+        decode = self._decoders.get(data[:PREFIX_SIZE])
+        if decode is not None:
+            return decode(data[PREFIX_SIZE:])
+        size = framing.prefix_size(data)
+        if len(data) < size or (size == PREFIX_SIZE and framing.schema_id(data) is None):
+            raise SchemaMismatch("it does not begin with a schema id, so it was written without a schema")
+        if (decode := self._decoders.get(prefix := data[:size])) is None:
+            kind, payloads = self._cache().get(prefix)
+            if len(self._decoders) >= MAX_CACHED:
+                self._decoders = {}
+            decode = self._decoders[prefix] = self._objects.decoder(kind, payloads, self._own)
+        return decode(data[size:])
+
+
+class SchemaWriter:
+    """Writes the "key" or "value" of records. A topic's schema is settled once, by `prepare`."""
+
+    def __init__(self, codec: SchemaCodec[Any], field: str, access: Access) -> None:
+        if isinstance(codec._own, UsageError):
+            raise UsageError(codec._own.message)
+        self._codec, self._field, self._own = codec, field, codec._own
+        self._cache = _cache_finder(codec, access)
+        self._encode: Encode | None = None
+        if self._own is not None:
+            self._encode = codec._objects.encoder(self._own.definition.type, self._own.payloads)
+        self.topics: dict[str, tuple[bytes, Encode]] = {}
+        """The prefix and encoder of each prepared topic."""
+
+    @property
+    def last_failure(self) -> str:
+        return self._cache().registry.last_failure
+
+    def encode(self, topic: str, value: Any) -> bytes | Deferred:
+        if (prepared := self.topics.get(topic)) is not None:
+            return prepared[0] + prepared[1](value)
+        if self._encode is not None:
+            payload = self._encode(value)
+            return Deferred(PREFIX_SIZE + len(payload), lambda: self.topics[topic][0] + payload)
+        value = deepcopy(value)  # the caller may change it before the schema arrives
+        return Deferred(len(repr(value)), lambda: self.encode(topic, value))
+
+    async def prepare(self, topic: str) -> None:
+        """Register or find the topic's schema. Raises the errors of `Registry.request`."""
+        if topic in self.topics:
+            return
+        cache, subject = self._cache(), self._codec._subject or f"{topic}-{self._field}"
+        if self._own is None or self._encode is None:
+            number, (kind, payloads) = await cache.latest(subject)
+            self.topics.setdefault(topic, (framing.prefix(number), self._codec._objects.encoder(kind, payloads)))
+            return
+        if (key := (subject, self._own.definition)) not in cache.ids:
+            cache.ids[key] = await self._find_id(cache.registry, subject, self._own)
+        self.topics[topic] = framing.prefix(cache.ids[key]), self._encode
+
+    async def _find_id(self, registry: Registry, subject: str, own: OwnSchema) -> int:
+        versions: dict[str, int] = {}
+
+        def references(file: Any) -> list[dict[str, Any]]:
+            names = [] if file is None else [each.name for each in own_imports(file)]
+            return [{"name": name, "subject": name, "version": versions[name]} for name in names]
+
+        for file in [] if own.file is None else all_imports(own.file):  # under their paths, as Confluent does
+            imported = Definition(SchemaType.PROTOBUF, descriptor_text(file))
+            versions[file.name] = (await self._settle(registry, file.name, imported, references(file))).version
+        return (await self._settle(registry, subject, own.definition, references(own.file))).id
+
+    async def _settle(
+        self, registry: Registry, subject: str, definition: Definition, references: list[dict[str, Any]]
+    ) -> _Registration:
+        """Look the schema up first, which needs no permission to register, and also gives its version."""
+        path, body = subject_path(subject), {"schema": definition.text, "references": references}
+        if definition.type is not SchemaType.AVRO:
+            body["schemaType"] = definition.type.value
+        try:
+            try:
+                response = await registry.request("POST", path, body)
+            except NotRegistered:
+                if not self._codec._register:
+                    raise
+                await registry.request("POST", f"{path}/versions", body)
+                response = await registry.request("POST", path, body)
+        except FlyqError as error:
+            action = "registered" if self._codec._register else "found"
+            message = f"the codec's schema cannot be {action} under subject {subject}: {error.message}"
+            raise type(error)(message, error.details) from None
+        found = parse_response(response, _Registration)
+        if not 0 < found.id <= framing.MAX_SCHEMA_ID:
+            raise RegistryUnavailable(f"the registry's response has the id {found.id}, which no record can hold")
+        return found
