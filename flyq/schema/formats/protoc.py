@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path, PurePosixPath
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from grpc_tools import _protoc_compiler, protoc
 
-from flyq.host.temporary import temporary_directory
+from flyq.host.filesystem import write_new
+from flyq.host.temporary import UnflushedFileSystem, temporary_directory
 from flyq.model.errors import InvalidSchema
 from flyq.schema.formats.base import cause
 from flyq.schema.formats.protobuf_imports import with_built_in_files
 
 _ENTRY = "flyq-entry.proto"
 _MAX_PATH_BYTES = 255
+_FILES = UnflushedFileSystem()
 
 
 def compile_file(name: str, files: dict[str, str]) -> list[FileDescriptorProto]:
@@ -25,7 +26,7 @@ def compile_file(name: str, files: dict[str, str]) -> list[FileDescriptorProto]:
     # protoc prints warnings about the file that it is given, such as for an unused import.
     entry = f'syntax = "proto3"; import public "{name}";'
     with temporary_directory("flyq-protoc-") as directory:
-        sources, output = Path(directory, "sources"), Path(directory, "descriptors")
+        sources, output = os.path.join(directory, "sources"), os.path.join(directory, "descriptors")
         for path, text in with_built_in_files({**files, _ENTRY: entry}).items():
             _write(sources, path, text)
         try:
@@ -36,19 +37,18 @@ def compile_file(name: str, files: dict[str, str]) -> list[FileDescriptorProto]:
             raise InvalidSchema(f"the schema is not valid Protobuf: {cause(ValueError(reasons))}") from None
         if protoc.main(["protoc", f"-I{sources}", "--include_imports", f"--descriptor_set_out={output}", _ENTRY]):
             raise InvalidSchema("protoc could not compile the schema")
-        return list(FileDescriptorSet.FromString(output.read_bytes()).file)[:-1]
+        return list(FileDescriptorSet.FromString(_FILES.read_bytes(output)).file)[:-1]
 
 
-def _write(directory: Path, name: str, text: str) -> None:
-    parts = PurePosixPath(name).parts
-    is_plain = name.isprintable() and not set(name) & set('"\\') and 0 < len(name.encode()) <= _MAX_PATH_BYTES
-    if not is_plain or name.startswith("/") or ".." in parts:
+def _write(directory: str, name: str, text: str) -> None:
+    is_plain = name.isprintable() and not set(name) & set('"\\') and len(name.encode()) <= _MAX_PATH_BYTES
+    if not is_plain or {"", ".", ".."} & set(name.split("/")):
         raise InvalidSchema(
             f"the reference {name[:200]!r} is not a relative import path of up to {_MAX_PATH_BYTES} bytes"
         )
-    path = directory.joinpath(*parts)
+    path = os.path.join(directory, name)
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text, encoding="utf-8")
+        _FILES.make_dirs(os.path.dirname(path))
+        write_new(_FILES, path, text.encode())
     except (FileExistsError, IsADirectoryError, NotADirectoryError):
         raise InvalidSchema(f"the reference {name[:200]!r} is both a file and a directory") from None

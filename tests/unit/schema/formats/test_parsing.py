@@ -136,6 +136,9 @@ def test_a_reference_reads_and_writes_no_file(tmp_path, monkeypatch):
         with pytest.raises(InvalidSchema, match="import path"):
             parse(Definition(PROTOBUF, PROTO3, ((name, PROTO3),)))
     assert not (tmp_path / "b.proto").exists()
+    for names in (("a", "a/b"), ("a/b", "a")):
+        with pytest.raises(InvalidSchema, match="both a file and a directory"):
+            parse(Definition(PROTOBUF, PROTO3, tuple((name, PROTO3) for name in names)))
 
 
 @pytest.mark.parametrize(
