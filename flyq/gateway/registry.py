@@ -135,12 +135,15 @@ class RegistryApi:
         async with self._bodies.read(request, peer_of(request)) as body:
             data = bytes(body.data)
             submission = decode_submission(data)
+            version = b""
             # Producers register their schemas at every start. That is no change, so it needs no leader and no audit.
             if submission.chosen_id is None and (submission.version or 0) <= 0:
                 lookup = DescribeSchemasRequest(Query.LOOKUP, message.subject)
                 with contextlib.suppress(NotRegistered):
-                    return _response(await self._call(request, apis.DESCRIBE_SCHEMAS, lookup, data))
-            return _response(await self._call(request, apis.REGISTER_SCHEMA, message, data))
+                    version = await self._call(request, apis.DESCRIBE_SCHEMAS, lookup, data)
+            version = version or await self._call(request, apis.REGISTER_SCHEMA, message, data)
+        # Clients cache this text under the id, and Python's reads Protobuf only in the form that it has sent.
+        return _response(msgspec.json.encode(msgspec.json.decode(version) | {"schema": submission.schema}))
 
     async def _alter(self, alteration: Alteration, request: web.Request) -> web.Response:
         permanent, force = flag(request.query, "permanent"), flag(request.query, "force")
@@ -215,7 +218,8 @@ def registry_error(request: web.Request, error: FlyqError, status: int) -> web.R
     if code is None:
         # Clients take 404 with a longer number as proof that a schema does not exist.
         code = status * 100 + 1 if status in (401, 403, 500, 503) else status
-    response = _response(msgspec.json.encode({"error_code": code, "message": error.message}), int(str(int(code))[:3]))
+    message = f"Invalid schema: {error.message}" if code == Code.INVALID_SCHEMA else error.message
+    response = _response(msgspec.json.encode({"error_code": code, "message": message}), int(str(int(code))[:3]))
     if status == 401:
         # A browser would cover the dashboard with a password dialog.
         response.headers["WWW-Authenticate"] = "Bearer" if "Sec-Fetch-Site" in request.headers else _BASIC_CHALLENGE

@@ -32,6 +32,18 @@ class Registrar:
         parsed = await self._checker.parse(self._state.resolve(*self._given.content), is_new=is_new)
         return replace(self._given, schema=parsed.text, identity=parsed.identity)
 
+    async def _validated(self) -> Version:
+        """Apply the rules for new schemas, unless the subject's latest version, from another registry, breaks them."""
+        try:
+            return await self._parsed(is_new=True)
+        except InvalidSchema as refusal:
+            for latest in self._state.versions(self._subject)[-1:]:
+                try:
+                    await self._checker.parse(self._state.resolve(*latest.content), is_new=True)
+                except InvalidSchema:
+                    return await self._parsed(is_new=False)
+            raise refusal
+
     async def find(self, versions: list[Version]) -> Version | None:
         """Return the highest of `versions` that has the same schema, however it is formatted."""
         given = self._given
@@ -55,7 +67,7 @@ class Registrar:
 
     async def incompatibilities(self, versions: list[Version]) -> list[str]:
         """Return why the subject's level does not allow the schema after `versions`."""
-        wanted, level = await self._parsed(is_new=True), self._state.config(self._subject).compatibility_level
+        wanted, level = await self._validated(), self._state.config(self._subject).compatibility_level
         if not versions or level is None or level is Compatibility.NONE:
             return []
         resolve = self._state.resolve
@@ -78,7 +90,7 @@ class Registrar:
         if (found := await self.find(same)) is not None:
             return Change([], version_fields(found))
         self._check_allowed(live)
-        new = await self._parsed(is_new=chosen_id is None)
+        new = await (self._validated() if chosen_id is None else self._parsed(is_new=False))
         following = max(state.subjects.get(subject, ()), default=0) + 1
         if chosen_id is not None:
             new = await self._imported(replace(new, id=chosen_id, version=number or following))

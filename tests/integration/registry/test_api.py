@@ -122,6 +122,15 @@ async def test_a_referenced_version_stays(registry):
     assert await registry.error("DELETE", "/subjects/inner/versions/1?permanent=true") == 42206
 
 
+async def test_a_subject_whose_imported_version_has_an_invalid_name_can_evolve(registry):
+    assert await registry.error("POST", "/subjects/lenient/versions", record("a", name="my-event")) == 42201
+    await registry.ok("PUT", "/mode/lenient", {"mode": "IMPORT"})
+    await registry.register("lenient", record("a", name="my-event") | {"id": 0})
+    await registry.ok("DELETE", "/mode/lenient")
+    await registry.register("lenient", record(name="my-event"))
+    assert await registry.error("POST", "/subjects/lenient/versions", record("b", name="my-event")) == 40901
+
+
 async def test_modes(registry):
     taken = await registry.register("moded", record("moded"))
     assert await registry.error("GET", "/mode/moded") == 40409
@@ -152,6 +161,7 @@ async def test_modes(registry):
         ("POST", "/subjects/bad/versions", record() | {"version": 5}, 42201),
         ("POST", "/subjects/a%0Ab/versions", record(), 42208),
         ("POST", "/subjects/:.context:a/versions", record(), 42208),
+        ("POST", "/compatibility/subjects/bad/versions/1", record(), 40402),
         ("GET", "/subjects/bad/versions/0", None, 42202),
         ("GET", "/subjects/bad/versions/1", None, 40401),
         ("GET", "/schemas/ids/" + "9" * 5_000, None, 40403),
@@ -214,6 +224,8 @@ def test_confluents_serializers(broker, kind):
         context = SerializationContext(f"confluent-{kind}", MessageField.VALUE, [])
         with SchemaRegistryClient({"url": broker.registry_url}) as client:
             data = serializer(client, conf)(value, context)
+            if not conf.get("use.latest.version"):
+                assert deserializer(client)(data, context) == value, "from what the client has cached"
         with SchemaRegistryClient({"url": broker.registry_url}) as client:
             assert deserializer(client)(data, context) == value
             assert client.get_versions(f"confluent-{kind}-value") == [1]

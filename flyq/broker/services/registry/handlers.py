@@ -159,7 +159,9 @@ class SchemaRegistry:
             return [] if await registrar.find(versions) else await registrar.incompatibilities(versions)
         if number == LATEST:
             return await registrar.incompatibilities(versions[-1:])
-        return await registrar.incompatibilities([queries.require_version(state, subject, number)])
+        if not (versions := [version for version in versions if version.version == number]):
+            raise Code.NO_VERSION.error(f"Version {number} not found.")
+        return await registrar.incompatibilities(versions)
 
     def _registrar(self, request: _Describe) -> Registrar:
         message, submission = request.message, decode_submission(bytes(request.payload))
