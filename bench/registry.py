@@ -76,10 +76,12 @@ async def measure(count: int, turns: int, directory: Path) -> list[tuple[str, ..
             [await request_microseconds(session, path, cluster.pids[0]) for path in ("/healthz", last)]
             for _ in range(turns)
         ]
-    starts = [(await start(directory / "empty", "/healthz"), await start(directory / "1", last)) for _ in range(turns)]
+        await cluster.stop()
+        empty, full = directory / "empty", cluster.directory / "1"
+        starts = [(await start(empty, "/healthz"), await start(full, last)) for _ in range(turns)]
     rows = [("A request, CPU µs: /healthz, a schema by id", requests)]
     for number, name in enumerate(("Start, s", "Start, CPU s", "Longest pause, CPU ms")):
-        rows.append((name, [[empty[number], full[number]] for empty, full in starts]))
+        rows.append((name, [[figures[number] for figures in turn] for turn in starts]))
     return [(name, *(format_number(median(column)) for column in zip(*pairs, strict=True))) for name, pairs in rows]
 
 

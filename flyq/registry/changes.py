@@ -7,13 +7,14 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from flyq.model.limits import MIB
 from flyq.model.messages.registry import LATEST, Alteration, AlterSchemasRequest
 from flyq.registry import records as r
 from flyq.registry.errors import Code
 from flyq.registry.queries import require_version, require_versions
 from flyq.registry.records import Config, DeletedSubject, Key, Mode, ModeValue, Record, Version
 from flyq.registry.restoring import RestoredSchema, restore
-from flyq.registry.state import RegistryState
+from flyq.registry.state import MAX_ENTRIES, MAX_TOTAL_SIZE, RegistryState
 from flyq.registry.submission import check_subject, decode_body
 from flyq.schema.definition import Compatibility
 
@@ -36,6 +37,15 @@ def check_writable(state: RegistryState, subject: str | None) -> None:
     if state.mode(subject) in (Mode.READONLY, Mode.READONLY_OVERRIDE):
         what = "The registry" if subject is None else f"Subject {subject}"
         raise Code.NOT_PERMITTED.error(f"{what} is in read-only mode")
+
+
+def check_room(state: RegistryState) -> None:
+    """Raise `RegistryRefused` if nothing may be added."""
+    if state.fullness >= 1:
+        raise Code.NOT_PERMITTED.error(
+            f"the registry holds at most {MAX_ENTRIES} versions and settings, and {MAX_TOTAL_SIZE // MIB} MiB; delete "
+            "some permanently"
+        )
 
 
 def requested_owner(request: AlterSchemasRequest) -> Owner:
@@ -74,9 +84,14 @@ def alter(state: RegistryState, request: AlterSchemasRequest, payload: bytes) ->
     return _delete_version(state, subject or "", request.version, permanent=request.permanent)
 
 
-def _set_config(state: RegistryState, subject: str | None, body: bytes) -> Change:
-    if subject is not None:
+def _check_new_subject(state: RegistryState, subject: str | None) -> None:
+    if subject is not None and subject not in state.subjects:
         check_subject(subject)
+        check_room(state)
+
+
+def _set_config(state: RegistryState, subject: str | None, body: bytes) -> Change:
+    _check_new_subject(state, subject)
     given = decode_body(body, dict[str, Any], Code.INVALID_CONFIG)
     given = {name: value for name, value in given.items() if value is not None}
     level, normalize = given.pop("compatibility", None), given.pop("normalize", None)
@@ -98,8 +113,7 @@ def _set_config(state: RegistryState, subject: str | None, body: bytes) -> Chang
 
 def _set_mode(state: RegistryState, request: AlterSchemasRequest, body: bytes) -> Change:
     subject, name = request.subject, decode_body(body, dict[str, Any], Code.INVALID_MODE).get("mode")
-    if subject is not None:
-        check_subject(subject)
+    _check_new_subject(state, subject)
     if not isinstance(name, str) or name.upper() not in Mode.__members__:
         raise Code.INVALID_MODE.error(f"Invalid mode. Valid values are {', '.join(Mode)}")
     mode = Mode(name.upper())

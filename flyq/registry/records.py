@@ -120,10 +120,10 @@ class ModeValue(msgspec.Struct, frozen=True):
 
 
 class DeletedSubject(msgspec.Struct, frozen=True):
-    """Soft-deletes the versions up to `version`."""
+    """Soft-deletes the versions up to `version`, which Redpanda leaves out."""
 
     subject: str
-    version: int = 0
+    version: int = 2**31 - 1
 
 
 class Claim(msgspec.Struct, frozen=True):
@@ -141,7 +141,6 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 CLAIM_KEY = Key(NOOP, "flyq")
-_IGNORED_KEY = Key(NOOP)
 
 
 class Record(NamedTuple):
@@ -152,6 +151,13 @@ class Record(NamedTuple):
     stored_key: bytes | None = None
 
 
+class _Sequenced(msgspec.Struct):
+    """Redpanda's keys name the offset that their writer expected. At another offset, the write has lost a race."""
+
+    seq: int | None = None
+
+
+_IGNORED = Record(Key(NOOP), None)
 _decode_key = msgspec.json.Decoder(Key).decode
 _VALUE_DECODERS: dict[str, msgspec.json.Decoder[Any]] = {
     SCHEMA: msgspec.json.Decoder(Version),
@@ -165,7 +171,17 @@ _VALUE_DECODERS: dict[str, msgspec.json.Decoder[Any]] = {
 
 def decode_batches(data: Buffer, start: int = 0) -> list[Record]:
     """Decode the records from offset `start` on. Those that FlyQ cannot use become `NOOP`. Raises `CorruptBatch`."""
-    return [_decode(record) for record in stored_records(data) if record.offset >= start]
+    records, problems = [], []
+    for record in stored_records(data):
+        if record.offset >= start:
+            try:
+                records.append(_decode(record))
+            except (ValueError, OverflowError, RecursionError) as error:
+                records.append(_IGNORED)
+                problems.append(f"offset {record.offset}: {str(error)[:200]}")
+    if problems:
+        _log.warning("the registry ignores %d malformed record(s) of its topic, such as %s", len(problems), problems[0])
+    return records
 
 
 def stored_records(data: Buffer) -> Iterator[StoredRecord]:
@@ -177,21 +193,22 @@ def stored_records(data: Buffer) -> Iterator[StoredRecord]:
 
 
 def _decode(record: StoredRecord) -> Record:
-    try:
-        key = _decode_key(record.key or b"")
-        is_unknown = key.keytype not in _VALUE_DECODERS or (key.keytype == NOOP and key != CLAIM_KEY)
-        if is_unknown or (key.subject or "").startswith(CONTEXT_PREFIX):
-            return Record(_IGNORED_KEY, None)
-        value = _VALUE_DECODERS[key.keytype].decode(record.value) if record.value else None
-        if isinstance(value, Version):
-            identity = dict(record.headers or ()).get(_IDENTITY_HEADER) or b""
-            value = replace(value, identity=bytes(identity).decode())
-            value.guid()  # refuses a malformed digest or reference
-            key = value.key
-    except (ValueError, OverflowError, RecursionError) as error:
-        _log.warning("the registry ignores the record at offset %d of its topic: %s", record.offset, error)
-        return Record(_IGNORED_KEY, None)
-    return Record(key, value, None if record.key == key.encode() else bytes(record.key or b""))
+    key = _decode_key(record.key or b"")
+    is_unknown = key.keytype not in _VALUE_DECODERS or (key.keytype == NOOP and key != CLAIM_KEY)
+    if is_unknown or (key.subject or "").startswith(CONTEXT_PREFIX):
+        return _IGNORED
+    value = _VALUE_DECODERS[key.keytype].decode(record.value) if record.value else None
+    if isinstance(value, Version):
+        identity = dict(record.headers or ()).get(_IDENTITY_HEADER) or b""
+        value = replace(value, identity=bytes(identity).decode())
+        value.guid()  # refuses a malformed digest or reference
+        key = value.key
+    if record.key == key.encode():
+        return Record(key, value)
+    stored_key = bytes(record.key or b"")
+    if value is not None and msgspec.json.decode(stored_key, type=_Sequenced).seq not in (None, record.offset):
+        return _IGNORED
+    return Record(key, value, stored_key)
 
 
 def encode_batch(records: Iterable[Record], now_ms: int) -> bytearray:

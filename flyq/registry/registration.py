@@ -5,8 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from flyq.model.errors import InvalidSchema
-from flyq.model.limits import MIB
-from flyq.registry.changes import Change, check_writable
+from flyq.registry.changes import Change, check_room, check_writable
 from flyq.registry.checker import SchemaChecker
 from flyq.registry.errors import Code
 from flyq.registry.queries import version_fields
@@ -14,10 +13,6 @@ from flyq.registry.records import Mode, Record, Version
 from flyq.registry.state import RegistryState
 from flyq.registry.submission import MAX_ID, Submission, check_subject
 from flyq.schema.definition import Compatibility
-
-MAX_VERSIONS = 100_000
-MAX_TOTAL_SIZE = 256 * MIB
-"""The limits on all subjects together, which every broker keeps in memory."""
 
 
 class Registrar:
@@ -47,7 +42,7 @@ class Registrar:
     async def find(self, versions: list[Version]) -> Version | None:
         """Return the highest of `versions` that has the same schema, however it is formatted."""
         given = self._given
-        candidates = [it for it in reversed(versions) if it.content[::2] == given.content[::2]]
+        candidates = [it for it in reversed(versions) if _may_be_equal(it, given)]
         if found := next((it for it in candidates if it.schema == given.schema), None):
             return found
         if not candidates:
@@ -57,13 +52,20 @@ class Registrar:
             return found
         # Other registries store no identity, and that of another release may differ.
         for candidate in candidates:
-            try:
-                parsed = await self._checker.parse(self._state.resolve(*candidate.content))
-            except InvalidSchema:
-                continue
-            if parsed.identity == wanted.identity:
+            if await self._identity(candidate) == wanted.identity:
                 return candidate
         return None
+
+    async def _identity(self, version: Version) -> str | None:
+        state = self._state
+        if (identity := state.identities.get(version.key)) is None:
+            try:
+                identity = (await self._checker.parse(state.resolve(*version.content))).identity
+            except InvalidSchema:
+                return None
+            if state.version(version.subject, version.version) is version:  # it may have been deleted meanwhile
+                state.identities[version.key] = identity
+        return identity
 
     async def incompatibilities(self, versions: list[Version]) -> list[str]:
         """Return why the subject's level does not allow the schema after `versions`."""
@@ -83,7 +85,8 @@ class Registrar:
         Also raises `RegistryRefused`.
         """
         state, subject, chosen_id = self._state, self._subject, self._submission.chosen_id
-        check_subject(subject)
+        if subject not in state.subjects:  # other registries allow more names
+            check_subject(subject)
         live = state.versions(subject)
         number = max(self._submission.version or 0, 0)
         same = [it for it in live if chosen_id in (None, it.id) and number in (0, it.version)]
@@ -101,13 +104,19 @@ class Registrar:
                 f"Schema being registered is incompatible with an earlier schema for subject '{subject}' at level "
                 f"{state.config(subject).compatibility_level}: {'; '.join(problems)}"
             )
-        elif equal := await self.find(state.versions(subject, deleted=True)) or state.equal_to(new):
+        elif equal := await self._registered_as(new):
             new = replace(equal, subject=subject, version=following, deleted=False)
         else:
             new = replace(new, id=next_id, version=following)
         if max(new.id, new.version) > MAX_ID:
             raise Code.NOT_PERMITTED.error(f"ids and versions end at {MAX_ID}, which has been reached")
         return Change([Record(new.key, new)], version_fields(new))
+
+    async def _registered_as(self, new: Version) -> Version | None:
+        """Return a version of any subject whose id stands for the same schema."""
+        state = self._state
+        equal = await self.find(state.versions(self._subject, deleted=True)) or state.equal_to(new)
+        return equal and await self.find(state.uses(equal.id)[:1])
 
     def _check_allowed(self, live: list[Version]) -> None:
         state, subject = self._state, self._subject
@@ -118,17 +127,17 @@ class Registrar:
             raise Code.NOT_PERMITTED.error(f"Subject {subject} is not in import mode, so a schema cannot have an id")
         if live and live[-1].rule_set:
             raise Code.NOT_PERMITTED.error(f"Subject {subject} has rules, which a new version in FlyQ would lose")
-        if state.version_count >= MAX_VERSIONS or state.size + len(self._given.schema) > MAX_TOTAL_SIZE:
-            raise Code.NOT_PERMITTED.error(
-                f"the registry holds at most {MAX_VERSIONS} versions and {MAX_TOTAL_SIZE // MIB} MiB; delete some "
-                "permanently"
-            )
+        check_room(state)
 
     async def _imported(self, new: Version) -> Version:
         if self._state.version(new.subject, new.version) is not None:
             raise Code.NOT_PERMITTED.error(f"Subject {new.subject} already has version {new.version}")
         if not (uses := self._state.uses(new.id)):
             return new
-        if await self.find(uses[-1:]) is None:
+        if await self.find(uses[:1]) is None:
             raise Code.NOT_PERMITTED.error(f"Overwrite new schema with id {new.id} is not permitted.")
-        return replace(uses[-1], subject=new.subject, version=new.version, deleted=False)
+        return replace(uses[0], subject=new.subject, version=new.version, deleted=False)
+
+
+def _may_be_equal(first: Version, second: Version) -> bool:
+    return first.schema_type is second.schema_type and (first.references or ()) == (second.references or ())

@@ -30,7 +30,7 @@ def differing_ids(backup: RegistryState, current: RegistryState) -> set[int]:
 def _is_same(backup: RegistryState, current: RegistryState, schema_id: int) -> bool:
     if not (uses := current.uses(schema_id)):
         return False
-    ours, theirs = uses[-1], backup.uses(schema_id)[-1]
+    ours, theirs = uses[0], backup.uses(schema_id)[0]
     if ours.identity and (ours.schema_type, ours.identity) == (theirs.schema_type, theirs.identity):
         return True
     with suppress(InvalidSchema):
@@ -51,7 +51,7 @@ def with_references(backup: RegistryState, ids: Iterable[int]) -> list[RestoredS
 
     for schema_id in sorted(ids):
         backup.definition(schema_id)  # checks that the references are complete, and have no cycle
-        add(backup.uses(schema_id)[-1])
+        add(backup.uses(schema_id)[0])
     return list(found.values())
 
 
@@ -63,7 +63,7 @@ def restore(state: RegistryState, restored: RestoredSchema) -> list[Record]:
     version, references = restored.version, restored.version.references or ()
     if len(references) != len(restored.reference_ids) or not all(map(state.uses, restored.reference_ids)):
         raise Code.NOT_PERMITTED.error(f"schema {version.id} refers to one that the registry lacks")
-    targets = [state.uses(schema_id)[-1] for schema_id in restored.reference_ids]
+    targets = [state.uses(schema_id)[0] for schema_id in restored.reference_ids]
     mapped = tuple(Reference(old.name, new.subject, new.version) for old, new in zip(references, targets, strict=True))
     version = replace(version, references=mapped or None, deleted=True)
     if state.uses(version.id):

@@ -8,11 +8,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from flyq.model.errors import InvalidSchema
-from flyq.model.limits import MAX_SCHEMA_IMPORTS
+from flyq.model.limits import MAX_SCHEMA_IMPORTS, MIB
 from flyq.registry import records as r
 from flyq.registry.records import Claim, Config, Key, Mode, Record, Version
 from flyq.schema.definition import Compatibility, Definition, Reference, SchemaType
 
+MAX_ENTRIES = 100_000
+MAX_TOTAL_SIZE = 256 * MIB
+"""The limits on all versions and settings together, which every broker keeps in memory."""
 MAX_REFERENCE_DEPTH = 100
 DEFAULT_CONFIG = Config(Compatibility.BACKWARD)
 
@@ -49,6 +52,7 @@ class RegistryState:
         is_claimed: Whether FlyQ writes the topic: its last record is a claim that does not release it.
         next_id: Above every id that the topic has mentioned.
         stored_keys: The other encodings in which the topic has a key.
+        identities: The versions' identities that this process has computed.
         size: The total length of all versions' schemas.
     """
 
@@ -60,15 +64,23 @@ class RegistryState:
         self.is_claimed = False
         self.next_id = 1
         self.stored_keys: dict[Key, set[bytes]] = {}
+        self.identities: dict[Key, str] = {}
         self.version_count = self.size = 0
         self._by_id, self._by_guid, self._by_identity, self._by_reference = _Index(), _Index(), _Index(), _Index()
+
+    @property
+    def fullness(self) -> float:
+        """The share of the limits that is used."""
+        entries = self.version_count + len(self.configs) + len(self.modes) + len(self.stored_keys)
+        return max(entries / MAX_ENTRIES, self.size / MAX_TOTAL_SIZE)
 
     def apply(self, records: Iterable[Record]) -> None:
         """Apply the records of whole batches, in the order of the log."""
         for key, value, stored_key in records:
             self.is_claimed = isinstance(value, Claim) and not value.released
             if stored_key is not None:
-                self.stored_keys.setdefault(key, set()).add(stored_key)
+                others = self.stored_keys.get(key, set()) - {stored_key}
+                _set(self.stored_keys, key, (others if value is None else others | {stored_key}) or None)
             self._apply(key, value)
 
     def _apply(self, key: Key, value: Any) -> None:
@@ -100,6 +112,7 @@ class RegistryState:
             for index, value in kept:
                 index.add(value, new)
         if old is not None:
+            self.identities.pop(old.key, None)
             self.version_count, self.size = self.version_count - 1, self.size - len(old.schema)
             for index, value in self._index_entries(old):
                 if (index, value) not in kept:
@@ -130,7 +143,10 @@ class RegistryState:
         return self._by_id.values()
 
     def uses(self, schema_id: int) -> list[Version]:
-        """Return the versions that have an id, including the soft-deleted ones."""
+        """Return the versions that have an id, including the soft-deleted ones.
+
+        If another registry has given the id out twice, it stands for the first, as it does in Confluent's.
+        """
         return self._by_id.get(schema_id)
 
     def with_guid(self, guid: str) -> list[Version]:
@@ -160,7 +176,7 @@ class RegistryState:
     def definition(self, schema_id: int) -> Definition | None:
         """Return the schema with an id, or None. Raises `InvalidSchema` if one of its references is missing."""
         uses = self.uses(schema_id)
-        return self.resolve(*uses[-1].content) if uses else None
+        return self.resolve(*uses[0].content) if uses else None
 
     def resolve(self, schema_type: SchemaType, text: str, references: Iterable[Reference]) -> Definition:
         """Return a schema with those that it refers to. Raises `InvalidSchema`."""

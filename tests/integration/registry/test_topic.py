@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from flyq.errors import InternalTopic
+from flyq.errors import InternalTopic, NotAvailable
+from flyq.registry import state
 from tests.support.backup.backups import broker, contents
 from tests.support.registry import Registry, record
 from tests.support.waiting import until
@@ -49,7 +50,9 @@ async def test_only_one_registry_writes(tmp_path):
         await write(client, {"keytype": "ASSOC"}, {"unknown": 1})
         await write_schema(client, "theirs", 7)
         await write_schema(client, ":.context:theirs", 7)
-        assert await registry.get("/subjects") == ["theirs"]
+        await write_schema(client, "duplicate", 7)
+        assert await registry.get("/subjects") == ["duplicate", "theirs"]
+        assert "theirs" in await registry.schema(7)
         assert await registry.register("theirs", record("theirs")) == 7
         assert await registry.error("PUT", "/config", {"compatibility": "NONE"}, "external") == 42205
 
@@ -64,14 +67,38 @@ async def test_only_one_registry_writes(tmp_path):
             "ours"
         )
 
+        text = (await registry.get("/subjects/duplicate/versions/1"))["schema"]
+        await registry.ok("DELETE", "/subjects/duplicate")
+        assert await registry.register("duplicate", {"schema": text}) == ours + 1
+
         await registry.set_owner("external")
-        await write_schema(client, "later", ours + 1)
-        assert "later" in await registry.schema(ours + 1)
+        await write_schema(client, "later", ours + 2)
+        assert "later" in await registry.schema(ours + 2)
         assert await registry.error("POST", "/subjects/more/versions", record("more"), "external") == 42205
         await client.admin.alter_configs("_schemas", {"cleanup.policy": "delete"})
         assert await registry.error("PUT", "/owner", {"owner": "flyq"}, "cleanup.policy=compact") == 42205
         await client.admin.delete_topics(["_schemas"])
         assert await registry.error("GET", f"/schemas/ids/{ours}") == 40403
+
+
+async def test_the_limits_refuse_additions_but_never_stop_an_external_registry(tmp_path, monkeypatch):
+    monkeypatch.setattr(state, "MAX_ENTRIES", 2)
+    async with broker(tmp_path) as client:
+        registry = Registry(client.address)
+        first = await registry.register("a", record("a"))
+        await registry.ok("PUT", "/config/b", {"compatibility": "NONE"})
+        assert await registry.error("POST", "/subjects/b/versions", record("b"), "at most") == 42205
+        assert await registry.error("PUT", "/config/c", {"compatibility": "NONE"}, "at most") == 42205
+        await registry.set_owner("external")
+        follower = client.broker.core._services.registry.follower
+        for number in (2, 3):
+            await write_schema(client, f"theirs{number}", number)
+        await until(lambda: follower.is_overfull)
+        await write_schema(client, "unread", 4)
+        with pytest.raises(NotAvailable, match="than a broker can hold"):
+            await follower.catch_up(0.2)
+        assert follower.definition(4) is None
+        assert (await follower.find(first)).text == record("a")["schema"]
 
 
 async def test_a_deleted_id_is_not_reused_after_compaction_and_a_restart(tmp_path):

@@ -43,6 +43,13 @@ def test_deleting_and_clearing_a_subject():
     assert (state.subjects, state.ids(), state.next_id, state.version_count, state.size) == ({}, [], 14, 0, 0)
 
 
+def test_redpandas_lost_writes_and_deletions():
+    (first, won), (second, lost) = schema("a", 1), schema("b", 1)
+    deleted = {"keytype": "DELETE_SUBJECT", "seq": 2, "node": 0, "subject": "a", "magic": 0}, {"subject": "a"}
+    state = state_of((first | {"seq": 0, "node": 0}, won), (second | {"seq": 0, "node": 1}, lost), deleted)
+    assert [(it.subject, it.deleted) for it in state.uses(1)] == [("a", True)]
+
+
 def test_imports_follow_those_that_they_use():
     state = state_of(schema("base", 1), schema("left", 2, uses=["base"]), schema("top", 3, uses=["left", "base"]))
     assert state.definition(3).imports == (("base", "base"), ("left", "left"))

@@ -36,6 +36,7 @@ POLL_SECONDS = 1.0
 """How often a broker looks for changes when no request needs them."""
 _READ_BYTES = 128 * KIB
 _CALL_SECONDS = 2.0
+_MAX_FULLNESS = 2
 
 
 class _Position(msgspec.Struct, array_like=True):
@@ -67,6 +68,11 @@ class SchemaFollower:
 
     def _reset(self) -> None:
         self.state, self.offset, self.leader_epoch = RegistryState(), 0, NO_EPOCH
+
+    @property
+    def is_overfull(self) -> bool:
+        """Whether the follower has stopped reading, far beyond the limits that FlyQ's own writes keep."""
+        return self.state.fullness > _MAX_FULLNESS
 
     # -- for other parts of the broker ----------------------------------------------------------------------
 
@@ -153,6 +159,8 @@ class SchemaFollower:
     async def _read_to_end(self) -> None:
         is_first_read = True
         while (topic := self.topic()) is not None:
+            if self.is_overfull:
+                raise NotAvailable(f"an external registry has written more to {SCHEMAS_TOPIC} than a broker can hold")
             state, offset = self.state, self.offset
             position, data = await self._read(topic, offset)
             if offset > position.end or (is_first_read and 0 < offset < position.complete_from):

@@ -96,8 +96,8 @@ class SchemaRegistry:
         """Answer a query. Only a known id is answered without asking the leader for changes."""
         message = request.message
         uses = self.follower.uses(message.schema_id) if message.query is Query.SCHEMA and not message.guid else None
-        if uses and not (message.serialized and uses[-1].schema_type is SchemaType.PROTOBUF):
-            return _reply(uses[-1].schema_fields())
+        if uses and not (message.serialized and uses[0].schema_type is SchemaType.PROTOBUF):
+            return _reply(uses[0].schema_fields())
         return self._describe_current(request)
 
     async def _describe_current(self, request: _Describe) -> Reply[SchemasResponse]:
@@ -120,7 +120,7 @@ class SchemaRegistry:
         message, state = request.message, self.follower.state
         query, subject = message.query, message.subject or ""
         if query is Query.SCHEMA:
-            version = queries.require_schema(state, message)[-1]
+            version = queries.require_schema(state, message)[0]
             return _reply(version.schema_fields() | await self._in_format(version, message))
         if message.subject is not None:
             self._require_readable("describe_schemas", request, subject)

@@ -136,7 +136,8 @@ class SchemaWriter:
         """Raise `InternalTopic` if FlyQ's registry has the topic, or `NotReady` until that is known."""
         follower = self._follower
         topic = follower.topic()
-        if partition.id.partition != 0:
+        partition.check_restored()
+        if partition.id.partition != 0 or follower.is_overfull:
             return
         *log, end = self._claimed_until
         is_writing = log == [partition.id.topic_id, partition.leader_epoch] and follower.offset < end

@@ -136,7 +136,9 @@ class RestorePlan:
         self.additions = ClusterMetadata(target.cluster_id, configs=self._cluster_configs())
         """Everything to add besides topics. Offsets still have the topic ids of the backup."""
         selected = set(manifest.partitions if options.topics is None else options.topics)
-        selected -= {SCHEMAS_TOPIC} if options.keeps_schemas else set()
+        if options.keeps_schemas:
+            selected.remove(SCHEMAS_TOPIC)
+            self.warnings.append(f"the cluster keeps its schema registry; to replace it, name {SCHEMAS_TOPIC}")
         self.schemas: list[RestoredSchema] = []
         """What the cluster's registry lacks for the restored records."""
         self._check_renames(selected)
@@ -251,7 +253,7 @@ class RestorePlan:
             raise topic_in_the_way(existing, standby=self.standby)
         self._new_names.append((name, kept_name(existing)))
         if name == SCHEMAS_TOPIC:
-            self.warnings.append("records whose schemas are not in the backup's registry will become unreadable")
+            self.warnings.append("ids that the backup's registry lacks or uses otherwise will become unknown or wrong")
         self.warnings.append(
             f"topic {name} exists and will be replaced; its records, if any, are kept in {kept_name(existing)}, "
             "without their group offsets"

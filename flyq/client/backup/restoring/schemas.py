@@ -73,7 +73,8 @@ async def plan_schemas(remote: Remote, directory: BackupDirectory, manifest: Man
         if wrong := sorted(schema_id for schema_id in schemas if current.uses(schema_id)):
             raise RegistryRefused(
                 f"the records of {topic.new.name} need schema {wrong[0]}, but this cluster has given that id to "
-                f"another schema; nothing was restored; restore into another cluster, or, {_WITHOUT_SCHEMAS}"
+                f"another schema; nothing was restored; if no record or producer uses this cluster's schemas, first "
+                f"restore {SCHEMAS_TOPIC} alone with --replace; or, {_WITHOUT_SCHEMAS}"
             )
         needed |= schemas
     if needed and not current.is_claimed:
