@@ -24,6 +24,7 @@ from flyq.broker.lifecycle import BrokerCore
 from flyq.broker.settings import BrokerSettings
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts
+from flyq.gateway.rest.decoding import Schemas
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.concurrency.tasks import start_loop
 from flyq.host.descriptors import descriptor_budget
@@ -281,6 +282,7 @@ class Broker:
             expiry_ms=lambda topic: _expiry_ms(core.topic_config(topic)),
             compacts=lambda topic: (config := core.topic_config(topic)) is not None and config.compacts,
             partitioners=core.partitioner_statuses,
+            schemas=Schemas(core.decoder, core.may_describe_subject),
         )
 
     async def _open_other_ports(self, core: BrokerCore, gateway: Gateway, host: str) -> dict[str, BrokerEndpoint]:

@@ -22,6 +22,7 @@ from flyq.model.security import SecurityView
 from flyq.model.topic_config import TopicConfig, parse_topic_config
 from flyq.net.registry import ConnectionRegistry, NamedApi
 from flyq.protocol.request import Handler, Stages
+from flyq.registry.decoder import RecordDecoder
 from flyq.security.quotas import Quotas
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.telemetry.metrics import Metrics
@@ -75,6 +76,7 @@ class BrokerResources:
         self.events = RecentEvents(clock.wall_ms)
         self.partitioner_statuses: dict[str, PluginStatus] = {}
         """By topic, the status of the partitioner plugins that HTTP requests use."""
+        self.decoder = RecordDecoder()
         self.defaults = RetentionDefaults(fs, settings)
         self.disk_reserve = DiskReserve(fs, settings.data_dir, settings.reserve_bytes)
         self._image = image

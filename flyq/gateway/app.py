@@ -25,6 +25,7 @@ from flyq.gateway.query import check_names, flag
 from flyq.gateway.quotas import metered
 from flyq.gateway.registry import RegistryApi, is_registry, registry_error
 from flyq.gateway.responses import error_response, json_response, status_of
+from flyq.gateway.rest.decoding import NO_SCHEMAS, Schemas
 from flyq.gateway.rest.live import LiveStreams
 from flyq.gateway.rest.produce import RestProduce
 from flyq.gateway.rest.topics import Rest
@@ -95,6 +96,7 @@ class Gateway:
         expiry_ms: Callable[[str], int | None] = lambda topic: None,
         compacts: Callable[[str], bool] = lambda topic: False,
         partitioners: dict[str, PluginStatus] | None = None,
+        schemas: Schemas = NO_SCHEMAS,
     ) -> None:
         """`logins=None` disables authentication. `tls` returns the current TLS settings; None disables TLS.
 
@@ -105,6 +107,7 @@ class Gateway:
         self._registry = registry
         self._clock = clock or SystemClock()
         self._health_facts = facts
+        self._schemas = schemas
         self._metrics = metrics
         self._listeners = {"": _Listener("listen", allowed_names(names), tls)}
         self.counts = counts or GatewayCounts()
@@ -211,6 +214,7 @@ class Gateway:
         application = web.Application(client_max_size=MAX_HTTP_BODY, middlewares=[self._middleware])
         produce = RestProduce(self._registry, self._clock, self._topic_expiry_ms, self._compacts, self._partitioners)
         application.on_cleanup.append(produce.close)
+        rest = Rest(http_handler(self._registry), self._clock.wall_ms, self._can_describe_cluster, self._schemas)
         application.add_routes(
             [
                 web.get("/v1/binary", Upgrade(self._registry).serve),
@@ -219,7 +223,7 @@ class Gateway:
                 web.get("/healthz", self._healthz),
                 web.get("/metrics", self._read_metrics),
                 web.get("/v1/live", self.live.serve),
-                *Rest(http_handler(self._registry), self._clock.wall_ms, self._can_describe_cluster).routes(),
+                *rest.routes(),
                 *produce.routes(),
                 *RegistryApi(self._registry).routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),

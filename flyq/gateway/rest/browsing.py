@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from math import inf
 from typing import Any, NamedTuple
 
 import msgspec
 
 from flyq.gateway.query import hex_bytes
+from flyq.gateway.rest.decoding import Decoding
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_LOOKUP_VALUE, MIB
@@ -24,21 +25,26 @@ PAGE_BYTES = 4 * MIB
 DECODED_BYTES = 8 * MIB
 """Filling a page pauses after this many decoded bytes, so that other requests get decompression memory soon."""
 _MAX_HEADER_BYTES = MIB
+_SCHEMA_WORK_FACTOR, _SCHEMA_WORK_PER_RECORD = 8, 1024
+"""Decoding with a schema is slow, so a searched record counts as this many more of the `DECODED_BYTES`."""
 
 
 class Filter(NamedTuple):
     """Selects records by key, by header name (and optionally value), and by a substring of the value.
 
-    Each tuple has alternatives, of which one must match. An empty one matches every record.
+    Each tuple has alternatives, of which one must match. An empty one matches every record. `key_text` and
+    `value_text` are the alternatives that may also match a field that is decoded with its schema.
     """
 
     keys: tuple[bytes, ...] = ()
     header: str = ""
     header_values: tuple[bytes, ...] = ()
     values: tuple[bytes, ...] = ()
+    key_text: bytes | None = None
+    value_text: bytes | None = None
 
     @classmethod
-    def of(cls, query: Mapping[str, str]) -> Filter:
+    def of(cls, query: Mapping[str, str], *, decodes: bool = False) -> Filter:
         """Parse the query parameters `key`, `header` (`NAME` or `NAME=VALUE`) and `value`, and their `_hex` forms.
 
         Raises `InvalidRequest`.
@@ -54,6 +60,8 @@ class Filter(NamedTuple):
             name,
             _alternatives(value if name and equals else None, hex_bytes(query, "header_hex")),
             _alternatives(query.get("value") or None, hex_bytes(query, "value_hex") or None),
+            _bytes(query["key"]) if decodes and "key" in query else None,
+            _bytes(query["value"]) if decodes and query.get("value") else None,
         )
 
     @property
@@ -62,18 +70,54 @@ class Filter(NamedTuple):
         return self != Filter()
 
     @property
+    def decodes(self) -> bool:
+        """Whether a condition applies to decoded fields."""
+        return self.key_text is not None or self.value_text is not None
+
+    @property
     def required_bytes(self) -> list[bytes]:
         """Strings that every matching record contains as it is stored."""
-        certain = [each[0] for each in (self.keys, self.values, self.header_values) if len(each) == 1]
+        stored = (self.header_values,) if self.decodes else (self.keys, self.values, self.header_values)
+        certain = [each[0] for each in stored if len(each) == 1]
         return [each for each in (*certain, _bytes(self.header)) if each and is_literal(each)]
 
     def matches(self, record: StoredRecord) -> bool:
-        if self.keys and not any(field_equals(record.key, key) for key in self.keys):
+        """Return whether the record matches as it is stored."""
+        return self._has_key(record) and self._has_value(record) and self._has_header(record)
+
+    def match_decoded(self, record: StoredRecord, decoding: Decoding) -> bool | str:
+        """Like `matches`, also for decoded fields. If the answer depends on one that cannot be decoded, return why."""
+        if not self._has_header(record):
             return False
-        if self.values and not any(contains(full_bytes(record.value or b""), value) for value in self.values):
-            return False
+        doubt = ""
+        for name, text, is_found in (
+            ("key", self.key_text, self._has_key),
+            ("value", self.value_text, self._has_value),
+        ):
+            if is_found(record):
+                continue
+            if text is None or (decoded := decoding.field(record, name)) is None:
+                return False
+            if decoded.error:
+                doubt = doubt or decoded.error
+            elif not (_is_key(decoded.json, text) if name == "key" else contains(decoded.json, text)):
+                return False
+        return doubt or True
+
+    def _has_key(self, record: StoredRecord) -> bool:
+        return not self.keys or any(field_equals(record.key, key) for key in self.keys)
+
+    def _has_value(self, record: StoredRecord) -> bool:
+        return not self.values or any(contains(full_bytes(record.value or b""), value) for value in self.values)
+
+    def _has_header(self, record: StoredRecord) -> bool:
         header_values = self.header_values or (None,)
         return not self.header or any(has_header(record.headers, self.header, value) for value in header_values)
+
+
+def _is_key(json: bytes, text: bytes) -> bool:
+    """A key that is a string also matches without its quotes."""
+    return json == text or (json.startswith(b'"') and msgspec.json.decode(json).encode() == text)
 
 
 class PageRequest(NamedTuple):
@@ -83,6 +127,7 @@ class PageRequest(NamedTuple):
     max_field_bytes: int
     filter: Filter = Filter()
     backwards: bool = False
+    decoding: Decoding | None = None
 
     @property
     def direction(self) -> int:
@@ -91,11 +136,16 @@ class PageRequest(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Records as JSON values, the offset at which to continue, and the size of the records' JSON."""
+    """Records as JSON values, the offset at which to continue, and the size of the records' JSON.
+
+    `undecoded` has the offsets of the records that the filter could not decode, and `reason` the error of the first.
+    """
 
     records: list[dict[str, Any]]
     next: int
     size: int
+    undecoded: tuple[int, ...] = ()
+    reason: str = ""
 
     def is_full(self, page_request: PageRequest) -> bool:
         return len(self.records) >= page_request.limit or self.size >= PAGE_BYTES
@@ -106,31 +156,46 @@ def fill_page(data: Buffer, page: Page, request: PageRequest, end: int, cutoff: 
 
     Returns the new page and the number of decoded bytes. Stops early once the page is full, `DECODED_BYTES` were
     decoded, or it has added a record whose timestamp, multiplied by the request's direction, exceeds `cutoff`. Call
-    this function through `flyq.records.decoding.budget.run`, which limits the memory used for decompression. Raises
-    `CorruptBatch`.
+    this function through `run_decoding`, which limits the memory used for decompression. Raises `CorruptBatch`.
     """
     records, next_offset, size = list(page.records), page.next, page.size
     backwards, direction, decoded = request.backwards, request.direction, 0
     is_filtered, required = request.filter.is_set, request.filter.required_bytes
+    search = request.decoding if request.filter.decodes else None
+    undecoded, reason, schema_work = list(page.undecoded), page.reason, 0
+
+    def ending_at(offset: int) -> tuple[Page, int]:
+        return Page(records, offset, size, tuple(undecoded), reason), decoded + schema_work
+
     for position, header in _checked_batches(data, backwards):
         batch = memoryview(data)[position : position + header.size]
         offsets = range(end, next_offset) if backwards else range(next_offset, end)
         with open_range(batch, header, offsets, backwards=backwards, containing=required) as (found, batch_size):
             decoded += batch_size
-            for record in filter(request.filter.matches, found) if is_filtered else found:
+            for record in filter(request.filter.matches, found) if is_filtered and search is None else found:
+                if search is not None:
+                    if schema_work >= DECODED_BYTES:
+                        return ending_at(record.offset + backwards)
+                    length = len(record.key or b"") + len(record.value or b"")
+                    schema_work += _SCHEMA_WORK_PER_RECORD + _SCHEMA_WORK_FACTOR * length
+                    if (verdict := request.filter.match_decoded(record, search)) is not True:
+                        if verdict:
+                            undecoded.append(record.offset)
+                            reason = reason or verdict
+                        continue
                 if len(records) >= request.limit or size >= PAGE_BYTES:
-                    return Page(records, records[-1]["offset"] if backwards else record.offset, size), decoded
-                records.append(format_record(record, request.max_field_bytes))
+                    return ending_at(records[-1]["offset"] if backwards else record.offset)
+                records.append(format_record(record, request.max_field_bytes, request.decoding))
                 size += json_size(records[-1])
                 if direction * record.timestamp > cutoff:
-                    return Page(records, record.offset + (not backwards), size), decoded
+                    return ending_at(record.offset + (not backwards))
         if backwards:
             next_offset = min(next_offset, max(header.base_offset, end))
         else:
             next_offset = max(next_offset, min(header.next_offset, end))
         if decoded >= DECODED_BYTES:
             break
-    return Page(records, next_offset, size), decoded
+    return ending_at(next_offset)
 
 
 def _checked_batches(data: Buffer, backwards: bool) -> Iterator[tuple[int, BatchHeader]]:
@@ -146,7 +211,7 @@ def _checked_batches(data: Buffer, backwards: bool) -> Iterator[tuple[int, Batch
         position += header.size
 
 
-def format_record(record: StoredRecord, max_field_bytes: int) -> dict[str, Any]:
+def format_record(record: StoredRecord, max_field_bytes: int, decoding: Decoding | None = None) -> dict[str, Any]:
     """Format a record like `flyq consume -f json`, truncating its fields to `max_field_bytes`.
 
     The result's "cut" entry has the original size of a truncated key or value, the original number of headers if
@@ -168,7 +233,26 @@ def format_record(record: StoredRecord, max_field_bytes: int) -> dict[str, Any]:
         value = _truncate_field(value, max_field_bytes)
         found["headers"].append([name, json_bytes(value)])
         header_budget -= 100 + len(name) + len(value or b"")  # the fixed cost limits the number of tiny headers
+    if decoding is not None and (decoded := decoded_fields(record, ("key", "value"), max_field_bytes, decoding)):
+        found["decoded"] = decoded
     return {**found, "cut": sizes} if sizes else found
+
+
+def decoded_fields(record: StoredRecord, names: Iterable[str], max_bytes: int, decoding: Decoding) -> dict[str, Any]:
+    """Describe those of the fields "key" and "value" that are framed, with their JSON truncated to `max_bytes`."""
+    entries: dict[str, Any] = {}
+    for name in names:
+        if (decoded := decoding.field(record, name)) is None:
+            continue
+        entry: dict[str, Any] = {} if decoded.schema_id is None else {"schema_id": decoded.schema_id}
+        if decoded.error:
+            entry["error"] = decoded.error
+        else:
+            entry["json"] = json_bytes(_truncate_field(decoded.json, max_bytes))
+        if len(decoded.json) > max_bytes:
+            entry["cut"] = len(decoded.json)
+        entries[name] = entry
+    return entries
 
 
 def _truncate_field(field: bytes | None, max_bytes: int) -> bytes | None:

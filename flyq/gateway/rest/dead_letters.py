@@ -11,6 +11,7 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import json_response
+from flyq.gateway.rest.decoding import Decoding, Schemas, run_decoding
 from flyq.gateway.rest.held_back import held_back
 from flyq.gateway.rest.letter_list import ListedLetter, newest_waiting, summarize
 from flyq.gateway.rest.unavailable import Unavailable
@@ -23,7 +24,6 @@ from flyq.model.log_start import overtaking_start
 from flyq.model.messages import core as m
 from flyq.model.messages.offset import OffsetFetchRequest
 from flyq.protocol import apis
-from flyq.records.decoding import budget
 from flyq.records.header import ALL_FORMATS
 
 MAX_LISTED = 500
@@ -52,7 +52,8 @@ async def settled_letters(dispatch: RequestDispatcher, request: web.Request, top
 class RestDeadLetters:
     """Handles requests to list waiting letters."""
 
-    def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
+    def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int], schemas: Schemas) -> None:
+        self._schemas = schemas
         self._dispatch = dispatch
         self._wall_ms = wall_ms
         self._queue = ClientQueue("listings of dead letters", _MAX_CONCURRENT)
@@ -70,13 +71,17 @@ class RestDeadLetters:
         await scan.find_ranges(len(topic.partitions))
         available = (it for it in range(len(topic.partitions)) if it not in scan.unavailable)
         held = await held_back(self._dispatch, request, topic.topic_id, available)
+        decoding = self._schemas.decoding_for(request)
         async with self._queue.turn(peer_of(request)):
-            await scan.read()
+            await scan.read(decoding)
         name, error_type = request.query.get("name"), request.query.get("error_type")
+        summary = summarize(scan.letters, name, error_type, limit, self._wall_ms())
+        if decoding is not None:
+            decoding.name_schemas(summary["letters"], topic.name)
         return json_response(
             {
                 "topic": topic.name,
-                **summarize(scan.letters, name, error_type, limit, self._wall_ms()),
+                **summary,
                 "more": bool(scan.unread),
                 **scan.unavailable.fields(),
                 **held,
@@ -108,7 +113,7 @@ class _Scan:
             if self._succeeded(start) and self._succeeded(end) and first < end.offset:
                 self.unread.append((start.partition, range(first, end.offset)))
 
-    async def read(self) -> None:
+    async def read(self, decoding: Decoding | None) -> None:
         loop = asyncio.get_running_loop()
         deadline, size = loop.time() + _SCAN_SECONDS, 0
         while self.unread and len(self.letters) < MAX_SCANNED and size < _SCAN_BYTES and loop.time() < deadline:
@@ -121,8 +126,8 @@ class _Scan:
                 continue
             if not self._succeeded(response.partitions[0]) or not len(data):
                 continue
-            found, end = await budget.run(
-                None, partial(newest_waiting, data, partition, offsets, self._settled[partition], limit)
+            found, end = await run_decoding(
+                decoding, partial(newest_waiting, data, partition, offsets, self._settled[partition], limit, decoding)
             )
             self.letters += found
             size += len(data)

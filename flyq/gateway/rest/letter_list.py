@@ -8,6 +8,8 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
+from flyq.gateway.rest.browsing import decoded_fields
+from flyq.gateway.rest.decoding import Decoding
 from flyq.host.filesystem import Buffer
 from flyq.model.dead_letters import FailureHeaders, Settled
 from flyq.model.limits import MAX_GROUP_ID, MIB
@@ -37,9 +39,10 @@ class ListedLetter(NamedTuple):
     error_type: str | None
     error: str | None
     name: str | None
+    decoded: dict[str, Any] | None = None
 
     @classmethod
-    def of(cls, partition: int, record: StoredRecord) -> ListedLetter:
+    def of(cls, partition: int, record: StoredRecord, decoding: Decoding | None) -> ListedLetter:
         failure = FailureHeaders.of(record.headers)
         return cls(
             record.timestamp,
@@ -52,7 +55,15 @@ class ListedLetter(NamedTuple):
             failure.error_type,
             failure.error and _shortened(failure.error),
             job_name(record.headers),
+            None if decoding is None else decoded_fields(record, ("key",), _MAX_TEXT, decoding),
         )
+
+    def row(self, now_ms: int) -> dict[str, Any]:
+        """Return the letter's JSON fields."""
+        fields = self._asdict() | {"age_seconds": age_seconds(self.timestamp, now_ms)}
+        if not self.decoded:
+            del fields["decoded"]
+        return fields
 
 
 def _shortened(text: str) -> str:
@@ -69,11 +80,11 @@ def _key_text(key: bytes) -> str:
 
 
 def newest_waiting(
-    data: Buffer, partition: int, offsets: range, settled: Settled, limit: int
+    data: Buffer, partition: int, offsets: range, settled: Settled, limit: int, decoding: Decoding | None
 ) -> tuple[list[ListedLetter], int]:
     """Return up to `limit` of the last waiting letters in `offsets`, and the offset below which to continue.
 
-    Call this function through `flyq.records.decoding.budget.run`. Raises `CorruptBatch`.
+    Call this function through `run_decoding`. Raises `CorruptBatch`.
     """
     letters: list[ListedLetter] = []
     end, decoded = offsets.stop, 0
@@ -84,7 +95,8 @@ def newest_waiting(
                 records = (
                     r for r in slices.records() if r.offset in offsets and settled.is_waiting(r.offset, r.timestamp)
                 )
-                letters += reversed(deque((ListedLetter.of(partition, r) for r in records), limit - len(letters)))
+                listed = (ListedLetter.of(partition, record, decoding) for record in records)
+                letters += reversed(deque(listed, limit - len(letters)))
                 decoded += slices.size
         if len(letters) == limit:
             return letters, letters[-1].offset
@@ -103,7 +115,7 @@ def summarize(
     errors = _grouped(letters, ("error_type",))
     failures = _grouped(letters, ("name", "error_type"))
     matching = [it for it in letters if name in (None, it.name or "") and error_type in (None, it.error_type or "")]
-    rows = [it._asdict() | {"age_seconds": age_seconds(it.timestamp, now_ms)} for it in heapq.nlargest(limit, matching)]
+    rows = [it.row(now_ms) for it in heapq.nlargest(limit, matching)]
     return {
         "waiting": len(letters),
         "error_types": len(errors),

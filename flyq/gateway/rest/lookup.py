@@ -16,6 +16,7 @@ from flyq.gateway.dispatcher import RequestDispatcher, partition_of, reads_uncom
 from flyq.gateway.query import flag, hex_bytes
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import format_record, json_size
+from flyq.gateway.rest.decoding import Decoding, Schemas, run_decoding
 from flyq.gateway.rest.held_back import held_back
 from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
@@ -26,7 +27,6 @@ from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_PARTI
 from flyq.model.messages.core import TopicInfo
 from flyq.model.messages.lookup import DEFAULT_START, SEARCH_COMPLETE, LookupPartition, LookupRequest, LookupResult
 from flyq.protocol import apis
-from flyq.records.decoding import budget
 from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import ALL_FORMATS, iter_headers
 from flyq.records.message import StoredRecord
@@ -44,7 +44,8 @@ _MAX_CONCURRENT_LOOKUPS = 4
 class RestLookup:
     """Handles index lookups."""
 
-    def __init__(self, dispatch: RequestDispatcher) -> None:
+    def __init__(self, dispatch: RequestDispatcher, schemas: Schemas) -> None:
+        self._schemas = schemas
         self._dispatch = dispatch
         self._queue = ClientQueue("lookups over HTTP", _MAX_CONCURRENT_LOOKUPS)
 
@@ -55,8 +56,8 @@ class RestLookup:
         """Return a page of matches.
 
         Query: `field`, `value` or `value_hex`, `prefix=1`, `order=newest|oldest`, `limit`, `partition`, `cursor`,
-        `isolation_level` and `partial=1`, which lists the partitions that cannot be searched in `unavailable`, and
-        those that were searched only up to an open transaction in `held_back`.
+        `isolation_level`, `raw=1` and `partial=1`, which lists the partitions that cannot be searched in `unavailable`,
+        and those that were searched only up to an open transaction in `held_back`.
         """
         query = request.query
         topic = await self._dispatch.topic(request)
@@ -70,7 +71,7 @@ class RestLookup:
         first_position, loop = position, asyncio.get_running_loop()
         limit, deadline = template.limit, loop.time() + _PAGE_SECONDS
         records: list[dict[str, Any]] = []
-        bytes_left = _PAGE_BYTES
+        bytes_left, decoding = _PAGE_BYTES, self._schemas.decoding_for(request)
         probe = _Probe(self._dispatch, self._queue, request, topic, template)
         while position < len(partition_ids):
             template.partitions = [LookupPartition(topic.topic_id, partition_ids[position], start)]
@@ -80,7 +81,7 @@ class RestLookup:
                 result = found.partitions[0]
                 if not unavailable.succeeded(partition_ids[position], result):
                     result = LookupResult(next=SEARCH_COMPLETE)
-                matches, bytes_left = await _format_matches(result.offsets, payload, bytes_left)
+                matches, bytes_left = await _format_matches(result.offsets, payload, bytes_left, decoding)
             records += [{"topic": topic.name, "partition": partition_ids[position], **record} for record in matches]
             if len(matches) < len(result.offsets):
                 # Continue at the first match that did not fit. In a newest-first search, `start` is exclusive.
@@ -94,6 +95,8 @@ class RestLookup:
                 start = result.next
             if len(records) >= limit or bytes_left <= 0 or loop.time() >= deadline:
                 break
+        if decoding is not None:
+            decoding.name_schemas(records, topic.name)
         cursor = f"{partition_ids[position]}:{start}" if position < len(partition_ids) else ""
         document = {"records": records, "cursor": cursor, **unavailable.fields(partition_count=len(topic.partitions))}
         if flag(query, "partial") and not template.read_uncommitted:
@@ -176,16 +179,17 @@ def _cursor(text: str, partition_ids: list[int]) -> tuple[int, int]:
     return partition_ids.index(int(partition)), int(start)
 
 
-async def _format_matches(offsets: list[int], payload: Buffer, bytes_left: int) -> tuple[list[dict[str, Any]], int]:
+async def _format_matches(
+    offsets: list[int], payload: Buffer, bytes_left: int, decoding: Decoding | None
+) -> tuple[list[dict[str, Any]], int]:
     """Format the records at `offsets` until `bytes_left` is used up, and return them with the new `bytes_left`.
 
     `payload` holds the batches that contain these records, in the order of `offsets`.
     """
     found: list[dict[str, Any]] = []
     while len(found) < len(offsets) and bytes_left > 0:
-        # Decode in a worker thread, within the memory budget for decompression.
-        matches, bytes_left = await budget.run(
-            None, partial(_decode_matches, offsets[len(found) :], payload, bytes_left)
+        matches, bytes_left = await run_decoding(
+            decoding, partial(_decode_matches, offsets[len(found) :], payload, bytes_left, decoding)
         )
         if not matches:
             raise CorruptBatch(f"the lookup response has no record at offset {offsets[len(found)]}")
@@ -193,7 +197,9 @@ async def _format_matches(offsets: list[int], payload: Buffer, bytes_left: int) 
     return found, bytes_left
 
 
-def _decode_matches(offsets: list[int], payload: Buffer, bytes_left: int) -> tuple[list[dict[str, Any]], int]:
+def _decode_matches(
+    offsets: list[int], payload: Buffer, bytes_left: int, decoding: Decoding | None = None
+) -> tuple[list[dict[str, Any]], int]:
     """Like `_format_matches`, but also stop once `_PAGE_BYTES` of batches were decoded."""
     found: list[dict[str, Any]] = []
     decoded = 0
@@ -205,11 +211,8 @@ def _decode_matches(offsets: list[int], payload: Buffer, bytes_left: int) -> tup
             continue
         with open_slices(memoryview(payload)[position : position + header.size], header) as slices:
             for record in slices.records_at(batch_offsets):
-                found.append(
-                    format_record(
-                        record, _TRUNCATED_FIELD_BYTES if header.codec and _exceeds_page(record) else MAX_BATCH_BYTES
-                    )
-                )
+                max_bytes = _TRUNCATED_FIELD_BYTES if header.codec and _exceeds_page(record) else MAX_BATCH_BYTES
+                found.append(format_record(record, max_bytes, decoding))
                 if (bytes_left := bytes_left - json_size(found[-1])) <= 0:
                     return found, bytes_left
             if (decoded := decoded + slices.size) >= _PAGE_BYTES:

@@ -111,7 +111,11 @@ def truncated(pages: Sequence[Page], starts: Sequence[int], request: PageRequest
         counts[index] += 1
         sizes[index] += size
     return [
-        Page(page.records[: counts[index]], next_offset(page, counts[index], start, request), sizes[index])
+        page._replace(
+            records=page.records[: counts[index]],
+            next=next_offset(page, counts[index], start, request),
+            size=sizes[index],
+        )
         for index, (page, start) in enumerate(zip(pages, starts, strict=True))
     ]
 

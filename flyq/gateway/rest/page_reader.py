@@ -12,6 +12,7 @@ from functools import partial
 from typing import NamedTuple
 
 from flyq.gateway.rest.browsing import Page, PageRequest
+from flyq.gateway.rest.decoding import run_decoding
 from flyq.gateway.rest.page_merge import Cutoff, Read, fill_pages, truncated
 from flyq.gateway.rest.unavailable import Unavailable
 from flyq.host.filesystem import Buffer
@@ -19,7 +20,6 @@ from flyq.model.errors import FlyqError, error_from_code
 from flyq.model.limits import KIB, MIB
 from flyq.model.log_start import overtaking_start
 from flyq.model.messages.core import FetchPartition, FetchResult
-from flyq.records.decoding import budget
 
 RESPONSE_BYTES = 8 * MIB
 """The size limit of the records' JSON, over all partitions. The first record is returned even if it is larger."""
@@ -123,7 +123,7 @@ class PageReader:
         reads = self._reads
         outcomes: list[Page | FlyqError]
         try:
-            outcomes = await budget.run(None, partial(fill_pages, reads, self.pages, self._request))
+            outcomes = await run_decoding(self._request.decoding, partial(fill_pages, reads, self.pages, self._request))
         except FlyqError as error:
             outcomes = [error] * len(reads)
         self._reads = reads[len(outcomes) :]

@@ -14,6 +14,7 @@ from flyq.gateway.responses import json_response, message_to_dict
 from flyq.gateway.rest.clients import RestClients
 from flyq.gateway.rest.cluster import RestCluster
 from flyq.gateway.rest.dead_letters import RestDeadLetters
+from flyq.gateway.rest.decoding import NO_SCHEMAS, Schemas
 from flyq.gateway.rest.groups import RestGroups
 from flyq.gateway.rest.lookup import RestLookup
 from flyq.gateway.rest.records import RestRecords
@@ -38,17 +39,21 @@ class Rest:
     """The handlers of `/v1/...`."""
 
     def __init__(
-        self, handler: Handler, wall_ms: Callable[[], int], can_describe_cluster: Callable[[web.Request], bool]
+        self,
+        handler: Handler,
+        wall_ms: Callable[[], int],
+        can_describe_cluster: Callable[[web.Request], bool],
+        schemas: Schemas = NO_SCHEMAS,
     ) -> None:
         self._dispatcher = RequestDispatcher(handler, can_describe_cluster)
         self._parts = (
             RestCluster(self._dispatcher, wall_ms),
-            RestDeadLetters(self._dispatcher, wall_ms),
+            RestDeadLetters(self._dispatcher, wall_ms, schemas),
             RestGroups(self._dispatcher, wall_ms),
             RestTransactions(self._dispatcher),
             RestClients(self._dispatcher),
-            RestLookup(self._dispatcher),
-            RestRecords(self._dispatcher, wall_ms),
+            RestLookup(self._dispatcher, schemas),
+            RestRecords(self._dispatcher, wall_ms, schemas),
         )
 
     def routes(self) -> list[web.RouteDef]:

@@ -1,4 +1,4 @@
-"""The partitions that a request could not read."""
+"""The partitions that a request could not read, and the records that a search could not decode."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ class Unavailable:
     def __init__(self, *, partial: bool) -> None:
         self._partial = partial
         self._reasons: dict[int, str] = {}
+        self._undecoded: dict[int, dict[str, Any]] = {}
 
     def __contains__(self, partition: int) -> bool:
         return partition in self._reasons
@@ -27,6 +28,11 @@ class Unavailable:
             raise error
         self._reasons[partition] = error.message
 
+    def add_undecoded(self, partition: int, records: int, offset: int, reason: str) -> None:
+        """Count records that may match, but cannot be decoded. `offset` and `reason` are those of the first."""
+        first = {"partition": partition, "records": 0, "offset": offset, "reason": reason}
+        self._undecoded.setdefault(partition, first)["records"] += records
+
     def succeeded(self, partition: int, result: Result) -> bool:
         """Return whether `result` has no error. An error is passed to `add`."""
         if result.error:
@@ -34,6 +40,7 @@ class Unavailable:
         return not result.error
 
     def fields(self, **progress: object) -> dict[str, Any]:
-        """Return the fields that only a response that may be partial has: `unavailable` and those of `progress`."""
+        """Return `undecoded` if there is any, and if the response may be partial, `unavailable` and `progress`."""
         rows = [{"partition": partition, "reason": reason} for partition, reason in sorted(self._reasons.items())]
-        return {"unavailable": rows, **progress} if self._partial else {}
+        undecoded = {"undecoded": list(self._undecoded.values())} if self._undecoded else {}
+        return {"unavailable": rows, **progress, **undecoded} if self._partial else undecoded

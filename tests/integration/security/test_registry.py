@@ -11,7 +11,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.security.audit.files import contents
 from flyq.security.audit.log import CHANGE, DENIED, read_line
-from tests.support.registry import Registry, record, referring
+from tests.support.registry import Registry, framed, record, referring
 
 pytestmark = pytest.mark.slow
 
@@ -90,3 +90,22 @@ async def test_a_subject_follows_the_acls_of_its_topic(secure, registry_for):
     ]
     denials = {(it.who, it.outcome) for it in lines if it.event == DENIED}
     assert ("User:write", "User:write may not describe topic secret") in denials
+
+
+async def test_a_decoded_record_names_only_a_visible_subject(secure, registry_for):
+    admin = registry_for(basic(secure.admin_login.user, secure.admin_login.password))
+    hidden = await admin.register("hidden-value", record("a"))
+    shared = await admin.register("hidden-key", record("b"))
+    await admin.register("shown-value", record("b"))
+    await secure.user("ann", [Acl("User:ann", Operation.READ, ResourceKind.TOPIC, "shown")])
+    async with secure.connect() as client, client.producer() as producer:
+        token = await client.admin.create_token("ann")
+        await client.admin.create_topics({"shown": {"num_partitions": 1}})
+        await producer.send_and_wait("shown", framed(hidden), key=framed(shared))
+    url, headers = f"https://127.0.0.1:{secure.port}/v1/topics/shown/records", {"Authorization": f"Bearer {token}"}
+    async with aiohttp.request("GET", url, headers=headers, ssl=secure.tls) as response:
+        (found,) = (await response.json())["records"]
+    assert found["decoded"] == {
+        "key": {"schema_id": shared, "type": "AVRO", "subject": "shown-value", "version": 1, "json": '{"b":1}'},
+        "value": {"schema_id": hidden, "type": "AVRO", "json": '{"a":1}'},
+    }

@@ -76,6 +76,16 @@ class SchemaFollower:
 
     # -- for other parts of the broker ----------------------------------------------------------------------
 
+    @property
+    def exists(self) -> bool:
+        """Whether the cluster has the topic. Any thread may ask."""
+        return self._log_identity is not None
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether the topic exists, but has not been read to its end yet. Any thread may ask."""
+        return self.leader_epoch == NO_EPOCH and self.exists
+
     def definition(self, schema_id: int) -> Definition | None:
         """Return a schema from memory, in any thread. None does not mean that the id is unknown; see `find`.
 

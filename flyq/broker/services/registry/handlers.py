@@ -134,7 +134,7 @@ class SchemaRegistry:
             return _reply(queries.setting(state, message))
         if query is Query.OWNER:
             return _reply({"owner": "flyq" if self.writer.is_ours(self.follower.topic()) else "external"})
-        items = queries.listing(state, message, partial(self._may_read, request.peer))
+        items = queries.listing(state, message, partial(self.may_read, request.peer))
         return await _list_versions(items) if query is Query.SCHEMAS else _reply(items)
 
     async def _requested_version(self, request: _Describe) -> Version:
@@ -173,13 +173,14 @@ class SchemaRegistry:
             return {}
         return {"schema": (await self._checker.parse(self.follower.state.resolve(*version.content))).serialized}
 
-    def _may_read(self, peer: Peer, subject: str) -> bool:
+    def may_read(self, peer: Peer, subject: str) -> bool:
+        """Return whether a client may describe a subject."""
         _, kind, name = subject_need(Operation.DESCRIBE, subject)
         return self._authorizer.can_describe(peer, kind, str(name))
 
     def _require_readable(self, operation: str, request: ServiceRequest[Any], subject: str) -> None:
         """Any client may fetch a schema by its id, and then needs the subjects that the schema refers to."""
-        if not self._may_read(request.peer, subject) and not self.follower.state.referrers(subject):
+        if not self.may_read(request.peer, subject) and not self.follower.state.referrers(subject):
             self._authorizer.require(operation, request, [subject_need(Operation.DESCRIBE, subject)])
 
 
