@@ -53,7 +53,7 @@ def _parse(document: Any, named: dict[str, Any], *, check_defaults: bool = False
         # `_force`, because a schema could claim to be parsed already.
         return fastavro.parse_schema(document, named, _force=True, _ignore_default_error=not check_defaults)
     except UnknownType as error:
-        raise InvalidSchema(f"the Avro type {cause(error)} is neither defined nor among the references") from None
+        raise InvalidSchema(f"an Avro type is neither defined nor among the references: {cause(error)}") from None
     except _MALFORMED as error:
         raise InvalidSchema(f"the schema is not valid Avro: {cause(error)}") from None
 
