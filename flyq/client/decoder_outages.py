@@ -35,13 +35,15 @@ class SchemaUnavailable(Exception):
     Attributes:
         is_pending: Whether the lookup is in progress. Every reader waits for it, so no application sees this.
         is_transient: Whether waiting is enough, as it is not for a refused login.
+        is_absent: Whether the servers have no registry, like brokers of an earlier release.
     """
 
     def __init__(self, message: str, seconds: float, reason: BaseException | None) -> None:
         super().__init__(message)
-        self.seconds, self.reason = seconds, reason
+        self.seconds = seconds
         self.is_pending = reason is None
         self.is_transient = reason is None or isinstance(reason, RegistryUnavailable)
+        self.is_absent = isinstance(reason, RegistryUnavailable) and NO_REGISTRY in reason.details
 
 
 def unavailable_schema(error: BaseException) -> SchemaUnavailable | None:

@@ -109,12 +109,12 @@ def _schema_serializer(name: str, writer: SchemaWriter, wait: Wait | None) -> Ca
     def serialize(topic: str, value: Any) -> bytes | Deferred | None:
         if value is None:
             return None
-        if type(topic) is not str or topic not in topics:
+        if (prepared := topics.get(topic) if type(topic) is str else None) is None:
             topic = _topic_name(topic)
             if wait is not None and topic not in topics:
                 wait(partial(writer.prepare, topic))
         try:
-            return encode(topic, value)
+            return encode(topic, value) if prepared is None else prepared[0] + prepared[1](value)
         except Exception as error:
             raise InvalidRecord(f"{name} failed: {_cause(error)}") from error
 
@@ -307,7 +307,9 @@ class RecordDeserializer:
                 return self.deserialize(raw)
             except UndecodableRecord as error:
                 cause = unavailable_schema(error)
-                if cause is None or not (cause.is_pending or (cause.is_transient and boot_time() < deadline)):
+                if cause is None or cause.is_absent or not cause.is_transient:
+                    raise
+                if not cause.is_pending and boot_time() >= deadline:
                     raise
             await asyncio.sleep(cause.seconds)
 

@@ -14,11 +14,11 @@ import msgspec
 from flyq.cli.common.decoded_json import to_json
 from flyq.cli.common.output import note
 from flyq.cli.common.terminal import escape_json
-from flyq.client.decoder_outages import NO_REGISTRY, unavailable_schema
+from flyq.client.decoder_outages import unavailable_schema
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Access, Deserializer, RecordDeserializer, schemas_of
 from flyq.codecs import SchemaCodec, schema
-from flyq.model.errors import FlyqError, NotRegistered, UndecodableRecord, UsageError
+from flyq.model.errors import NotRegistered, UndecodableRecord, UsageError
 from flyq.schema.framing import schema_id
 from flyq.worker.importing import load_codec, prepare_imports
 
@@ -92,10 +92,8 @@ class RecordCodecs:
         """Handle the failure of an automatic field, unless it is an outage. Its bytes may be any binary data."""
         field, cause = error.details["field"], unavailable_schema(error)
         number = schema_id(getattr(error.record, field))
-        if cause is not None:
-            is_absent = isinstance(cause.reason, FlyqError) and NO_REGISTRY in cause.reason.details
-            if cause.is_transient and not is_absent:
-                return False
+        if cause is not None and cause.is_transient and not cause.is_absent:
+            return False
         if cause is not None or isinstance(error.__cause__, NotRegistered):
             self._unknown_ids.add(number)
             if len(self._unknown_ids) >= _MAX_UNKNOWN_IDS:

@@ -67,8 +67,7 @@ def _split_url(url: str) -> tuple[str, str]:
         is_valid = False
     if not is_valid or parts.query or parts.fragment or re.search(r"[^!-~]", url):
         raise UsageError(
-            "a registry's URL looks like https://HOST:PORT/PATH or https://USER:PASSWORD@HOST, with special characters "
-            "percent-encoded"
+            "registry must be a URL such as https://HOST:PORT/PATH; percent-encode special characters in its password"
         )
     user, password = unquote(parts.username or ""), unquote(parts.password or "")
     base = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path.rstrip('/')}"

@@ -48,14 +48,17 @@ class Registry(ABC):
             FlyqError: `AuthenticationFailed`, `NotAuthorized`, `InvalidSchema`, or else `RegistryRefused`. Like
                 `NotRegistered`, they have the detail `error_code`.
         """
+        return await self._ask_until(self.timeout if retry else 0, method, path, body, params or {})
+
+    async def _ask_until(self, seconds: float, method: str, path: str, body: Any, params: Mapping[str, str]) -> Any:
         loop, pause = asyncio.get_running_loop(), _FIRST_PAUSE
-        deadline = loop.time() + self.timeout
+        deadline = loop.time() + seconds
         while True:
             try:
-                result = await self._ask_each(method, path, body, params or {})
+                result = await self._ask_each(method, path, body, params)
             except RegistryUnavailable as error:
                 self.last_failure = error.message
-                if not retry or NO_REGISTRY in error.details or loop.time() + pause >= deadline:
+                if NO_REGISTRY in error.details or loop.time() + pause >= deadline:
                     message = f"the schema registry is unavailable: {error.message}"
                     raise RegistryUnavailable(message, error.details) from None
             else:

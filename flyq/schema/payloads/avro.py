@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from datetime import datetime
 from io import BytesIO
-from typing import Any, TypedDict
+from typing import Any
 
 import msgspec
 from fastavro import schemaless_reader, schemaless_writer
@@ -76,8 +76,10 @@ def _usual_type(schema: Any, types: AvroTypes, records: dict[str, Any]) -> Any:
     if kind in ("record", "error"):
         if (name := schema["name"]) not in records:
             records[name] = None  # a record within itself is unusual
-            fields = {field["name"]: _usual_type(field["type"], types, records) for field in schema["fields"]}
-            records[name] = TypedDict("Record", fields, total=False)  # type: ignore[operator]
+            found = {field["name"]: _usual_type(field["type"], types, records) for field in schema["fields"]}
+            names = {f"field{number}": name for number, name in enumerate(found) if found[name] is not Any}
+            fields = [(field, found[name], None) for field, name in names.items()]
+            records[name] = msgspec.defstruct("Record", fields, rename=names, gc=False)
         return records[name]
     if "logicalType" in schema:
         return int | datetime if "timestamp" in str(schema["logicalType"]) else Any

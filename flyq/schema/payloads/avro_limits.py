@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Iterator
-from copy import deepcopy
 from typing import Any
 
 from fastavro import parse_schema
@@ -24,7 +24,7 @@ class AvroTypes:
 
     def __init__(self, parsed: Any) -> None:
         self.named: dict[str, Any] = {}
-        self.root: Any = parse_schema(deepcopy(parsed), self.named)
+        self.root: Any = parse_schema(_interned(parsed, {}), self.named)
 
     def resolve(self, schema: Any) -> dict[str, Any]:
         """Return any form of a type as a dict. A union has the type "union" and its `branches`."""
@@ -41,6 +41,18 @@ class AvroTypes:
                 seen.add(id(schema))
                 yield (schema := self.resolve(schema))
                 pending += _parts(schema)
+
+
+def _interned(value: Any, copies: dict[int, Any]) -> Any:
+    """Return a deep copy. fastavro compares a schema's strings for every value, and interned ones faster."""
+    if isinstance(value, dict):
+        if id(value) not in copies:
+            copy = copies[id(value)] = {}
+            copy.update({sys.intern(key): _interned(item, copies) for key, item in value.items()})
+        return copies[id(value)]
+    if isinstance(value, list):
+        return [_interned(item, copies) for item in value]
+    return sys.intern(value) if isinstance(value, str) else value
 
 
 def _parts(schema: dict[str, Any]) -> list[Any]:

@@ -63,6 +63,14 @@ async def test_a_refused_login_is_raised_but_not_skipped(client, topic, relay):
         assert consumer.skip_corrupt() == {}
 
 
+async def test_a_read_does_not_wait_for_a_server_without_a_registry(client, topic, relay):
+    await fill(client, topic, Order(1))
+    relay.answer = 404, b"Not Found"
+    with pytest.raises(errors.UndecodableRecord, match="no schema registry answers") as caught:
+        await anext(client.read(topic, value_deserializer=codecs.schema(registry=relay.url)))
+    assert caught.value.retry_after and len(relay.requests) == 1
+
+
 async def test_the_second_url_answers(client, topic, relay, broker):
     await fill(client, topic, Order(1))
     relay.answer = 503, b""
