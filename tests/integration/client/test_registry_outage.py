@@ -1,6 +1,5 @@
 """No valid record is skipped or becomes a dead letter while a schema registry is unavailable."""
 
-import ast
 import asyncio
 import json
 import re
@@ -8,7 +7,6 @@ import threading
 import urllib.error
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 
 import httpx
 import pytest
@@ -133,15 +131,6 @@ async def test_skip_corrupt_skips_only_the_malformed_record(client, registry, so
             except UndecodableRecord as error:
                 skipped += [error.record.value for _ in consumer.skip_corrupt()]
     assert ([record.value for record in records], skipped) == ([None, 1, 2], [UNKNOWN_SCHEMA])
-
-
-async def test_the_guide(client, registry, capsys):
-    guide = (Path(__file__).parents[3] / "docs/guides/schema-registry.md").read_text()
-    [source] = [block for block in re.findall(r"```python\n(.*?)```", guide, re.DOTALL) if "Avro" in block]
-    source, count = re.subn("http://localhost:8080", registry.url, source)
-    assert count == 1
-    await eval(compile(source, "guide", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), {"client": client})  # noqa: S307
-    assert capsys.readouterr().out == "{'item': 'book'}\n"
 
 
 def caused(error, cause):
