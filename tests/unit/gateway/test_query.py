@@ -39,7 +39,9 @@ def test_switches() -> None:
 
 
 def test_the_table_has_the_routes_and_parameters_of_the_source() -> None:
-    source = "".join(path.read_text() for path in Path(query.__file__).parent.rglob("*.py"))
+    # Confluent's clients send parameters that look misspelled, such as `deleted_only`, so the registry checks none.
+    paths = [path for path in Path(query.__file__).parent.rglob("*.py") if path.name != "registry.py"]
+    source = "".join(path.read_text() for path in paths)
     routes = {route.replace(":[^/]+", "") for route in re.findall(r'web\.get\("(.+?)"', source)}
     assert query.PARAMETERS.keys() <= routes
     read = re.findall(r'query(?:\.get\(|\.getall\(|\[|, )"(\w+)"', source)
