@@ -100,7 +100,7 @@ class Filter(NamedTuple):
                 return False
             if decoded.error:
                 doubt = doubt or decoded.error
-            elif not (_is_key(decoded.json, text) if name == "key" else contains(decoded.json, text)):
+            elif not (_is_key(decoded.json, text) if name == "key" else _is_in_json(decoded.json, text)):
                 return False
         return doubt or True
 
@@ -113,6 +113,11 @@ class Filter(NamedTuple):
     def _has_header(self, record: StoredRecord) -> bool:
         header_values = self.header_values or (None,)
         return not self.header or any(has_header(record.headers, self.header, value) for value in header_values)
+
+
+def _is_in_json(json: bytes, text: bytes) -> bool:
+    """Decoded JSON has no space after a field's name, but people type one, and the dashboard shows one."""
+    return contains(json, text) or (b'": ' in text and contains(json, text.strip().replace(b'": ', b'":')))
 
 
 def _is_key(json: bytes, text: bytes) -> bool:

@@ -20,10 +20,18 @@ export function asText(bytes) {
 
 export const hexPairs = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
+const hexOf = (text) => hexPairs(encoder.encode(text)).replaceAll(" ", "");
+
 /** If typed text could be how the page displays other bytes, return those in hex. Otherwise, return null. */
 export function displayedBytes(text) {
+  if (/^(?:[2-6]\p{AHex}|7[0-9a-e])$/u.test(text.trim())) return null; // that byte is displayed as a character
   if (/^\p{AHex}{2}( \p{AHex}{2})*$/u.test(text.trim())) return text.replaceAll(" ", "");
-  return storedText(text) === text ? null : hexPairs(encoder.encode(storedText(text))).replaceAll(" ", "");
+  return storedText(text) === text ? null : hexOf(storedText(text));
+}
+
+/** If text could be a line of JSON that the page has indented, return it without those spaces, in hex. */
+export function unindentedBytes(text) {
+  return text.includes('": ') ? hexOf(text.trim().replaceAll('": ', '":')) : null;
 }
 
 const ESCAPE = /\\(?:u[dD][89abAB]\p{AHex}{2}\\u[dD][c-fC-F]\p{AHex}{2}|u\p{AHex}{4}|[\\/])/gu;

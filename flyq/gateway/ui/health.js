@@ -31,7 +31,7 @@ export class Reasons {
   /** On the page of a single subject, `isExpanded` shows the advice at once. */
   constructor({ isExpanded = false } = {}) {
     this.isExpanded = isExpanded;
-    this.node = h("ul", { class: "reasons", hidden: true });
+    this.node = h("ul", { class: isExpanded ? "reasons expanded" : "reasons", hidden: true });
     this.entries = new Map();
   }
 

@@ -1,5 +1,5 @@
 // The form that searches a topic's records.
-import { displayedBytes } from "./bytes.js";
+import { displayedBytes, unindentedBytes } from "./bytes.js";
 import { flyq } from "./command.js";
 import { h } from "./dom.js";
 import { TIME_ZONE, formatTime } from "./format.js";
@@ -103,7 +103,8 @@ export class QueryForm {
     set("value", this.value.value);
     set("key_hex", displayedBytes(this.key.value));
     set("header_hex", displayedBytes(/^[^=]+=(.*)/.exec(this.header.value)?.[1] ?? ""));
-    set("value_hex", displayedBytes(this.value.value));
+    // Two digits are a number. As a byte, they would occur in almost any binary value.
+    if (!/^\s*\d\d\s*$/.test(this.value.value)) set("value_hex", displayedBytes(this.value.value) ?? unindentedBytes(this.value.value));
     if (this.backwards) query.set("backwards", "1");
     else query.set("from", { start: "start", offset: this.offset.value || "0", time: `@${this.startMs}` }[this.kind]);
     return query;

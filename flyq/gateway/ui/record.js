@@ -1,5 +1,5 @@
 // Record details: key, headers and value.
-import { h, setChildren } from "./dom.js";
+import { h, pageUrl, setChildren } from "./dom.js";
 import { asCbor, asHex, asJson, asText, hexPairs, readable, toBytes } from "./bytes.js";
 import { flyq } from "./command.js";
 import { TIME_ZONE, bytes, formatTime, count, plural } from "./format.js";
@@ -27,7 +27,7 @@ function cborOf(value) {
 }
 
 /** Draw a key or header on one line, in a form that a search accepts. `fullSize` is given if the broker has cut it. */
-export function fieldText(value, fullSize, maxHexBytes = ROW_HEX_BYTES) {
+function fieldText(value, fullSize, maxHexBytes = ROW_HEX_BYTES) {
   if (value === null) return h("span", { class: "quiet" }, "null");
   const [data, text] = [toBytes(value), textOf(value)];
   const isCut = fullSize || (text === null && data.length > maxHexBytes);
@@ -35,8 +35,14 @@ export function fieldText(value, fullSize, maxHexBytes = ROW_HEX_BYTES) {
   return [shown, isCut && h("span", { class: "quiet cut" }, `\u2026 (cut; ${bytes(fullSize ?? data.length)} in all)`)];
 }
 
+/** Draw a record's key, decoded if it has a schema. */
+export function keyText({ key, cut, decoded }) {
+  return decoded?.key?.json ? fieldText(decoded.key.json, decoded.key.cut) : fieldText(key, cut?.key);
+}
+
 /** Draw the start of a record's value for a table row. */
-export function preview({ value, cut }) {
+export function preview({ value, cut, decoded }) {
+  if (decoded?.value?.json) return [readable(decoded.value.json), decoded.value.cut && "\u2026"];
   const text = value === null ? null : textOf(value) ?? cborOf(value);
   return text === null ? fieldText(value, cut?.value) : [text, cut?.value && "\u2026"];
 }
@@ -51,10 +57,17 @@ function availableFormats(data) {
   return found;
 }
 
-/** Show a value with one tab per format. */
-function viewer(value) {
+/** Name the schema of a key or value, or say why it was not decoded. Other binary data can look as if it had one. */
+function schemaText({ schema_id: id, subject, version, error }) {
+  if (error) return h("span", { class: "quiet" }, `not decoded: ${error}`);
+  return subject ? [h("a", { href: pageUrl(["schemas", subject], { version }) }, `${subject}, version ${version}`), ` (ID ${id})`] : `ID ${id}`;
+}
+
+/** Show a value with one tab per format. `json` is the value as its schema decodes it. */
+function viewer(value, json) {
   if (value === null) return h("p", { class: "quiet" }, "null (a tombstone in a compacted topic)");
   const found = availableFormats(toBytes(value));
+  if (json) found.unshift(["Decoded", asJson(toBytes(json)) ?? json]);
   const content = h("pre", { class: "content", tabIndex: 0, role: "tabpanel" });
   const tabs = found.map(([name]) => h("button", { type: "button", role: "tab", on: { click: () => { chosenFormat = name; show(name); } } }, name));
   function show(name) {
@@ -102,6 +115,7 @@ function replayCommand(record) {
 }
 
 function details(record, commandText) {
+  const { key: decodedKey, value: decodedValue } = record.decoded ?? {};
   const cutSizes = new Map(record.cut?.header_values);
   const headers = record.headers.map(([name, value], index) => ({ name, value, text: value === null ? null : textOf(value), fullSize: cutSizes.get(index) }));
   const isBlock = ({ name, text }) => text !== null && (name === "flyq-traceback" || text.includes("\n"));
@@ -115,15 +129,17 @@ function details(record, commandText) {
     record.waiting && replayCommand(record),
     h("br"),
     definitionList([
-      "waiting" in record && ["Dead letter", letterState(record)],
+      "waiting" in record && [h("a", { href: pageUrl(["dead-letters", record.topic]) }, "Dead letter"), letterState(record)],
       ["Time", `${formatTime(record.timestamp, { withMillis: true, full: true })} ${TIME_ZONE}`],
-      ["Key", field(record.key, record.cut?.key)],
+      ["Key", decodedKey?.json ? h("code", {}, keyText(record)) : field(record.key, record.cut?.key)],
+      decodedKey && ["Key schema", schemaText(decodedKey)],
+      decodedValue && ["Value schema", schemaText(decodedValue)],
       ["Size", `key ${size("key")}, value ${size("value")}`],
       ...headers.filter((header) => !isBlock(header)).map(({ name, value, fullSize }) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), field(value, fullSize)]),
     ]),
     record.cut?.headers && notice(`The first ${count(headers.length)} of ${plural(record.cut.headers, "header")} are shown.`),
-    record.cut?.value && notice(`The first ${bytes(toBytes(record.value).length)} are shown; use the command to read the full value.`),
-    viewer(record.value), command(commandText),
+    (record.cut?.value || decodedValue?.cut) && notice(`The first ${bytes(toBytes(record.cut?.value ? record.value : decodedValue.json).length)} are shown; use the command to read the full value.`),
+    viewer(record.value, decodedValue?.json), command(commandText),
   ];
 }
 

@@ -23,7 +23,7 @@ export class Search {
     this.wanted = wanted;
     this.sources = [];
     this.matches = [];
-    /** For each partition in the search: its offsets, the number that remain (null if unknown), any failure and any open transaction. */
+    /** For each partition in the search: its offsets, the number that remain (null if unknown), and what could not be read. */
     this.states = new Map();
     if (request.partition !== null) { this.start([request.partition]); return; }
     if (this.isLookup) this.addSources(null);
@@ -37,6 +37,9 @@ export class Search {
   get unavailable() { return this.ranges.filter((state) => state.failure !== null); }
 
   get heldBack() { return this.ranges.map((state) => state.heldBack).filter(Boolean); }
+
+  /** For each partition with records that could not be decoded: their number (null if unknown), and the first one. */
+  get undecoded() { return this.ranges.map((state) => state.undecoded).filter(Boolean); }
 
   /** Whether further requests could still change `records`. */
   get isUnfinished() { return this.sources.some((source) => this.needs(source)); }
@@ -74,7 +77,7 @@ export class Search {
   }
 
   reset(partitions) {
-    for (const partition of partitions) this.states.set(partition, { partition, low: 0, remaining: null, failure: null, heldBack: null, rank: -Infinity });
+    for (const partition of partitions) this.states.set(partition, { partition, low: 0, remaining: null, failure: null, heldBack: null, undecoded: null, rank: -Infinity });
   }
 
   start(partitions) {
@@ -109,6 +112,10 @@ export class Search {
     if (this.isLookup) this.advanceLookup(source, response); else this.advance(response);
     for (const { partition, reason } of response.unavailable) Object.assign(this.states.get(partition), { remaining: null, failure: reason });
     this.noteTransactions(source, response);
+    for (const entry of response.undecoded ?? []) {
+      const state = this.states.get(entry.partition);
+      if (state.undecoded) state.undecoded.records &&= state.undecoded.records + entry.records; else state.undecoded = entry;
+    }
     Object.assign(source, { cursor: response.cursor, requests: source.requests + 1, more: response.more ?? response.cursor !== "", timedOut: response.timed_out });
     // Only the latest response counts: one that timed out may have omitted partitions with earlier records.
     source.lastRank = -Infinity;

@@ -143,6 +143,8 @@ async def check_binary_keys(browser, home):
             await browser.evaluate(f"location.hash = '#/messages/binary?' + new URLSearchParams({json.dumps(query)})")
             await shows(browser, "1 record (end of results)")
             assert await browser.evaluate(OFFSETS) == f"0:{offset}", query
+    await submit(browser, "Value contains", "31")  # not the character "1"
+    await shows(browser, "No matching records")
     assert cut.endswith("ff… (cut; 500 B in all)")
     await submit(browser, "Key is", cut)
     await shows(browser, "This text was cut for display")

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import io
+
+import fastavro
 import pytest
 
 import flyq
@@ -20,6 +23,22 @@ def texts(selector):
     return f"[...document.querySelectorAll({selector!r})].map((it) => it.innerText.replace(/\\s+/g, ' '))"
 
 
+def framed(schema_id, fields, **record):
+    body = io.BytesIO()
+    fastavro.schemaless_writer(body, {"type": "record", "name": "Order", "fields": fields}, record)
+    return b"\0" + schema_id.to_bytes(4) + body.getvalue()
+
+
+async def write(client, value_id, key_id):
+    async with client.producer() as producer:
+        for customer in ("ann", "Müller <img src=x>"):
+            value = framed(value_id, [ID, NAME], id=2**63 - 1, customer=customer)
+            await producer.send("orders", value)
+            key = framed(key_id, [NAME], customer=customer)
+            await producer.send("dead", value, key=key, headers={"flyq-topic": "orders", "flyq-error": "KeyError"})
+        await producer.send("orders", framed(999, [ID], id=1))
+
+
 async def test_subjects_and_decoded_records(tmp_path):
     need_browser()
     async with (
@@ -29,13 +48,15 @@ async def test_subjects_and_decoded_records(tmp_path):
     ):
         await browser.set_viewport(1280, 900)
         home = f"http://{broker.address}/ui/#/"
-        await client.admin.create_topics(["orders", "orders-eu"])
+        await client.admin.create_topics({name: {"num_partitions": 1} for name in ("orders", "orders-eu", "dead")})
         await visit(browser, f"{home}schemas", "No matching subjects")
-        await register(broker.address, "orders-value", [ID, NAME])
+        first = await register(broker.address, "orders-value", [ID, NAME])
         await register(broker.address, "orders-value", [NOTE, NAME])
         for subject in ("orders-eu-value", ODD):
             await register(broker.address, subject, [ID])
         await check_subjects(browser, home, tmp_path)
+        await write(client, first, await register(broker.address, "dead-key", [NAME]))
+        await check_records(browser, home, tmp_path)
         assert await browser.evaluate("document.querySelectorAll('main img').length") == 0
         assert [error for error in browser.page_errors if "status of 404" not in error] == []
 
@@ -65,3 +86,28 @@ async def check_subjects(browser, home, tmp_path):
     (tmp_path / "difference.png").write_bytes(await browser.screenshot())
     await visit(browser, f"{home}schemas/orders-value?version=9", "Version 9 not found")
     await visit(browser, f"{home}schemas/orders", "This subject has no versions")
+
+
+async def check_records(browser, home, tmp_path):
+    await visit(browser, f'{home}messages/orders?value="customer":"Müller&record=0:1', "1 record (end of results)")
+    await shows(browser, '{"id":9223372036854775807,"customer":"Müller <img src=x>"}', ".records")
+    await shows(browser, '"id": 9223372036854775807', ".record .decoded")
+    (tmp_path / "record.png").write_bytes(await browser.screenshot())
+    await browser.evaluate("document.querySelector('.record .facts a').click()")
+    await shows(browser, "Version 1 has the ID")
+
+    await visit(
+        browser, f'{home}messages/orders?value="customer":"bob"', "The fields of 1 record could not be searched"
+    )
+    assert "No matching records" not in await browser.text()
+    await browser.evaluate("document.querySelector('.outcome a').click()")
+    await shows(browser, "not decoded: schema 999", ".record")
+
+    await visit(browser, f"{home}dead-letters/dead?record=0:0", "orders-value, version 1")
+    await shows(browser, '{"customer":"Müller <img src=x>"}', ".letters")
+    await browser.press("/")
+    await browser.type('"customer": "ann"')  # as the record's panel shows it
+    await browser.press("Enter")
+    await shows(browser, "1 record (end of results)")
+    [key] = await browser.evaluate(texts("td.record-key"))
+    await visit(browser, f"{home}messages/dead?key={key}", "1 record (end of results)")

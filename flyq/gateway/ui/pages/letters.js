@@ -8,6 +8,7 @@ import { errorNotice, heldBackNotice, state } from "../status.js";
 import { Table } from "../table.js";
 
 const idOf = (row) => `${row.partition}:${row.offset}`;
+const keyOf = ({ key, decoded }) => (decoded?.key?.json ? readable(decoded.key.json) + (decoded.key.cut ? "\u2026" : "") : key && readable(key));
 const typeLabel = (type) => type || "No error recorded";
 const nameLabel = (name) => name || "No name";
 const hasNames = (rows) => rows.some((row) => row.name);
@@ -41,7 +42,7 @@ export default function letters(page) {
       ageColumn("Age", "age_seconds"),
       { title: "Group", kind: "spare", wraps: true, of: (row) => row.group },
       { title: "Source", wraps: true, hideIfNarrow: true, of: (row) => row.source_topic },
-      { title: "Key", wraps: true, hideIfNarrow: true, of: (row) => row.key && readable(row.key) },
+      { title: "Key", wraps: true, hideIfNarrow: true, of: keyOf },
       { title: "Attempts", numeric: true, hideIfNarrow: true, of: (row) => count(row.attempts) },
       { title: "Error", kind: "excerpt", wraps: true, of: (row) => row.error, draw: (error, row) => h("button", { type: "button", class: "plain", tabIndex: -1, on: { click: () => toggle(row) } }, typeLabel(error)) },
     ],
@@ -79,11 +80,13 @@ export default function letters(page) {
   const [limits, replay, shown] = [h("div"), h("div", { class: "replay" }), h("p", { class: "quiet" })];
   const selection = [name !== null && [nameLabel(name), " · "], type !== null && [typeLabel(type), " · "]];
   const heading = h("h2", {}, selection.some(Boolean) ? [selection, h("a", { href: url }, "Show all")] : "Waiting letters");
+  const text = h("input", { type: "search", class: "search", placeholder: "Search all letters' values  ( / )", "aria-label": "Search all letters' values" });
+  const searchForm = h("form", { class: "tools", on: { submit: (event) => { event.preventDefault(); location.hash = pageUrl(["messages", topic], { value: text.value }); } } }, text);
   const unlisted = h("div");
   const list = h("div", { class: "letters", hidden: true }, heading, replay, table.node, shown);
   if (linkedRecord(page)) open(linkedRecord(page));
   page.cleanups.push(() => { errors.close(); table.close(); });
-  page.node.append(limits, unlisted, h("div", { class: "errors" }, errors.node), list);
+  page.node.append(searchForm, limits, unlisted, h("div", { class: "errors" }, errors.node), list);
   page.follow({ [`/v1/dead-letters/${encodeURIComponent(topic)}${search({ name, error_type: type })}`]: (response) => {
     const { waiting, more, unavailable, letters: rows } = response;
     const partial = more || unavailable.length > 0 || "held_back" in response;

@@ -3,7 +3,7 @@ import { arrange, h, setChildren, pageUrl } from "../dom.js";
 import { formatTime, count, plural } from "../format.js";
 import { get, pause } from "../live.js";
 import { PAGE_SIZE, QueryForm } from "../query_form.js";
-import { fieldText, letterState, linkedRecord, preview, recordPanel } from "../record.js";
+import { keyText, letterState, linkedRecord, preview, recordPanel } from "../record.js";
 import { notice, errorNotice, heldBackNotice } from "../status.js";
 import { Table } from "../table.js";
 import { topicPicker } from "./topics.js";
@@ -44,7 +44,7 @@ class Records {
       h("td", { class: "num low" }, record.partition),
       h("td", { class: "num" }, h("button", { type: "button", class: "plain", title: "Show record details" }, count(record.offset))),
       h("td", {}, formatTime(record.timestamp, { withMillis: true })),
-      h("td", { class: "low code record-key" }, fieldText(record.key, record.cut?.key)),
+      h("td", { class: "low code record-key" }, keyText(record)),
       h("td", { class: "value" }, letterState(record), preview(record)));
     line.dataset.version = version(record);
     line.dataset.at = `${record.partition}:${record.offset}`;
@@ -83,13 +83,22 @@ function outcome(search, suffix) {
   const shown = search.records.length;
   if (search.isUnfinished || search.unavailable.length > 0) return notice(`${shown ? plural(shown, "record") : "No matches"} so far${suffix}. ${progress(search)}`);
   if (search.heldBack.length > 0) return notice(`${shown ? plural(shown, "record") : "No matches"} before the open transaction${suffix}. Select Uncommitted to search the rest.`);
-  if (!shown) return notice(`No matching records${suffix}.`, !search.isLookup && search.request.parameters.has("value") && " In CBOR and other binary values, only the stored bytes were searched.");
+  if (!shown && search.undecoded.length > 0) return notice(`No matches among the records that could be decoded${suffix}.`);
+  if (!shown) return notice(`No matching records${suffix}.`, !search.isLookup && search.request.parameters.has("value") && " In binary values without a schema, such as CBOR, only the stored bytes were searched.");
   return h("p", { class: "quiet" }, plural(shown, "record"), suffix || (!search.hasMore && " (end of results)"));
 }
 
 function unavailableNotice({ unavailable }) {
   const [first] = unavailable;
   return first && errorNotice(`${plural(unavailable.length, "partition")} could not be searched. Partition ${first.partition}: ${first.failure}`);
+}
+
+function undecodedNotice(topic, { undecoded }) {
+  const [first] = undecoded;
+  if (!first) return null;
+  const total = undecoded.every((entry) => entry.records) ? plural(undecoded.reduce((sum, entry) => sum + entry.records, 0), "record") : "some records";
+  const place = first.offset === null ? `In partition ${first.partition}` : h("a", { href: pageUrl(["messages", topic], { partition: first.partition, from: first.offset, record: `${first.partition}:${first.offset}` }) }, `At offset ${count(first.offset)} of partition ${first.partition}`);
+  return h("p", { class: "notice access" }, `The fields of ${total} could not be searched. `, place, `: ${first.reason}`);
 }
 
 export default async function messages(page) {
@@ -99,13 +108,13 @@ export default async function messages(page) {
   const queryForm = new QueryForm(topic, page.query, await page.load(() => get(`/v1/topics/${encodeURIComponent(topic)}`)));
   const side = h("div", { class: "side", hidden: true });
   const records = new Records(showRecord);
-  const split = h("div", { class: "split" }, records.node, side);
   const status = h("div", { class: "outcome", tabIndex: -1, "aria-live": "polite" });
   const more = h("button", { type: "button", class: "button", hidden: true, on: { click: () => { if (!search.isUnfinished) search.wanted += PAGE_SIZE; resume(); } } });
   const retry = h("button", { type: "button", class: "button", hidden: true, on: { click: () => { search.retry(); resume(); } } }, "Retry these partitions");
   const live = h("button", { type: "button", class: "button", "aria-pressed": "false", title: "Show records as they arrive", on: { click: () => { if (!isLive()) queryForm.selectNewest(); submit(!isLive()); } } }, "Live");
   const commandPanel = h("div", {});
   const details = h("details", { on: { toggle: () => showCommand() } }, h("summary", {}, "Equivalent command"), commandPanel);
+  const split = h("div", { class: "split" }, h("div", {}, records.node, status, more, " ", retry, details), side);
   let search = null;
   let isolation = "";
   let loadId = 0;
@@ -150,7 +159,7 @@ export default async function messages(page) {
 
   function showOutcome(error, suffix = "") {
     showRecords();
-    setChildren(status, error && errorNotice(error), unavailableNotice(search), heldBackNotice(topic, search.heldBack), outcome(search, suffix));
+    setChildren(status, error && errorNotice(error), unavailableNotice(search), heldBackNotice(topic, search.heldBack), undecodedNotice(topic, search), outcome(search, suffix));
   }
 
   /** Continue the search. If the broker fails, keep trying until it has returned. */
@@ -201,7 +210,7 @@ export default async function messages(page) {
   }
 
   const isLive = () => live.getAttribute("aria-pressed") === "true";
-  page.node.append(queryForm.form(() => submit(isLive() && queryForm.backwards), live), split, status, more, " ", retry, details);
+  page.node.append(queryForm.form(() => submit(isLive() && queryForm.backwards), live), split);
   if (page.isClosed) return;
   start(page.query.has("live") && queryForm.backwards);
   showRecord(linkedRecord(page));

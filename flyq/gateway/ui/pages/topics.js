@@ -12,6 +12,7 @@ export const MAX_PARTITIONS_PER_RESPONSE = 450;
 /** A rate is the average over this time, so it is zero once producers have stopped for as long. */
 const RATE_MS = 7000;
 const MIN_RATE_MS = 1000;
+const INTERNAL_TOPICS = new Set(["__consumer_offsets", "_schemas"]);
 
 /** Choose the topic names for one request, within the limits on response size and URL length. */
 export function topicsToRequest(rows) {
@@ -36,7 +37,7 @@ export function topicPicker(page, onFilter) {
   function show() {
     if (!all) return;
     const words = search.value.trim().toLowerCase().split(/\s+/);
-    const rows = all.filter((row) => words.every((word) => row.name.toLowerCase().includes(word)) && (!problemsOnly.checked || hasProblems(row)) && (internal.checked || row.name !== "__consumer_offsets"));
+    const rows = all.filter((row) => words.every((word) => row.name.toLowerCase().includes(word)) && (!problemsOnly.checked || hasProblems(row)) && (internal.checked || !INTERNAL_TOPICS.has(row.name)));
     setChildren(countLabel, rows.length === all.length ? plural(all.length, "topic") : `${count(rows.length)} of ${plural(all.length, "topic")}`);
     onFilter(rows);
   }
