@@ -46,6 +46,7 @@ CASES = {
     "/v1/partitions": ["/v1/partitions", "/v1/partitions?segments=1"],
     "/v1/partitions/health": ["/v1/partitions/health?leaders=1", "/v1/partitions/health?unhealthy=1"],
     "/v1/session": ["/v1/session"],
+    "/v1/subjects": ["/v1/subjects"],
     "/v1/topics": ["/v1/topics"],
     "/v1/topics/{name}": [_LONG],
     "/v1/topics/{name}/groups": ["/v1/topics/topic-0/groups"],
