@@ -76,7 +76,7 @@ class BrokerResources:
         self.events = RecentEvents(clock.wall_ms)
         self.partitioner_statuses: dict[str, PluginStatus] = {}
         """By topic, the status of the partitioner plugins that HTTP requests use."""
-        self.decoder = RecordDecoder()
+        self.decoder = RecordDecoder(is_loading=True)
         self.defaults = RetentionDefaults(fs, settings)
         self.disk_reserve = DiskReserve(fs, settings.data_dir, settings.reserve_bytes)
         self._image = image

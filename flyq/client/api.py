@@ -548,6 +548,8 @@ class Client:
     ) -> AsyncIterator[ConsumerRecord]:
         """Find records through a secondary index. Records written after the search starts are not included.
 
+        A search by a `json:` field logs a warning if it passes records whose schemas or bytes the broker cannot read.
+
         Args:
             topic: The topic name.
             field: A field in the topic's `index.secondary`: `key`, `header:NAME`, `json:PATH` or `cbor:PATH`.

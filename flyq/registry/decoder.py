@@ -9,7 +9,15 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from flyq.model.errors import FlyqError, NotAvailable, NotRegistered, SchemaMismatch, error_from_code
+from flyq.model.errors import (
+    FlyqError,
+    InvalidSchema,
+    NotAvailable,
+    NotRegistered,
+    SchemaMismatch,
+    UsageError,
+    error_from_code,
+)
 from flyq.registry.records import Version
 from flyq.registry.state import RegistryState
 from flyq.schema import framing
@@ -41,8 +49,10 @@ class RegistryCopy(Protocol):
 
 
 class _NoRegistry:
-    state = RegistryState()
-    exists = is_loading = False
+    exists = False
+
+    def __init__(self, is_loading: bool) -> None:
+        self.state, self.is_loading = RegistryState(), is_loading
 
     async def catch_up(self, seconds: float = 0) -> None:
         pass
@@ -65,8 +75,8 @@ def schema_name(prefix: bytes) -> str:
 class RecordDecoder:
     """The broker sets `registry` when it starts. Any thread may call the synchronous methods."""
 
-    def __init__(self) -> None:
-        self.registry: RegistryCopy = _NoRegistry()
+    def __init__(self, *, is_loading: bool = False) -> None:
+        self.registry: RegistryCopy = _NoRegistry(is_loading)
 
     def uses(self, prefix: bytes) -> list[Version]:
         """Return the versions that this broker knows to have the schema, including the soft-deleted ones."""
@@ -96,10 +106,10 @@ class RecordDecoder:
             raise error_from_code(*payloads)
         return payloads.to_json(data)
 
-    async def catch_up(self) -> str:
+    async def catch_up(self, seconds: float = _CATCH_UP_SECONDS) -> str:
         """Briefly wait for the latest schemas. Return why they are not available, or ""."""
         try:
-            await self.registry.catch_up(_CATCH_UP_SECONDS)
+            await self.registry.catch_up(seconds)
         except NotAvailable as error:
             return error.message
         return ""
@@ -116,9 +126,14 @@ def _decode_json(payload: bytes) -> Any:
 @lru_cache(maxsize=_CACHED_SCHEMAS)
 def _load(definition: Definition) -> Payloads | tuple[int, str]:
     """Return an error as its code and message, so that a bad schema is not parsed again for each record."""
+    from flyq.schema.formats.parsing import missing_extra
     from flyq.schema.payloads.loading import load
 
     try:
         return load(definition)
     except FlyqError as error:
         return error.code, error.message
+    except ImportError as error:
+        return UsageError.code, missing_extra(error).message
+    except Exception as error:  # one schema must not stop the indexing of a partition
+        return InvalidSchema.code, f"the schema cannot be used: {type(error).__name__}: {error!s:.200}"

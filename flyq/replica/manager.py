@@ -22,6 +22,7 @@ from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import BrokerShuttingDown, FlyqError, RequestTimedOut, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
+from flyq.registry.decoder import RecordDecoder
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.lease import EndlessLease, Lease
 from flyq.replica.core.messages import PeerFrame
@@ -76,6 +77,7 @@ class PartitionManager:
         peers: Sends frames to other brokers. None on a single broker.
         propose: Submits a metadata command without waiting.
         on_event: Reports an event to operators. It receives the event's text and topic.
+        decoder: Lets secondary indexes read records that have schemas.
     """
 
     def __init__(
@@ -89,6 +91,7 @@ class PartitionManager:
         peers: FrameSender | None,
         propose: Callable[[Command], None],
         on_event: Callable[[str, str], None],
+        decoder: RecordDecoder | None = None,
     ) -> None:
         self.local_logs, self.context, self.directory = local_logs, local_logs.context, local_logs.directory
         self.directory.image = image
@@ -99,7 +102,7 @@ class PartitionManager:
         self._broker_id, self._logs, self._log_dirs = local_logs.broker_id, self.context.logs, local_logs.log_dirs
         self._settings, self._propose = settings, propose
         self.compactor = Compactor(self.context, settings.compaction)
-        self.indexer = Indexer(self.context, fs, settings.indexing)
+        self.indexer = Indexer(self.context, fs, settings.indexing, decoder)
         self.scrubber = Scrubber(self.context, fs, settings.scrubbing)
         self._maintainer = LogMaintainer(self.context)
         self._moved_away: set[PartitionId] = set()

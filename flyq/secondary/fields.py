@@ -10,18 +10,22 @@ The terms of each kind of indexed field are:
 
 Unreadable values (invalid JSON, non-strict CBOR, too large, too deep, too many terms) count as failures and yield no
 terms, so neither an index lookup nor a scan finds them.
+
+For a json field, a value that is framed with a schema is decoded with it. That can fail now and succeed later, as when
+the schema has not arrived yet. Its batch then gets the term `UNINDEXED`, so that every lookup tries again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import chain, islice
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, TypeAlias, cast
 
 import msgspec
 
 from flyq.model import cbor
-from flyq.model.errors import CorruptBatch, MalformedCbor, UnsupportedCodec
+from flyq.model.errors import CorruptBatch, FlyqError, MalformedCbor, NotRegistered, UnsupportedCodec
 from flyq.model.index_fields import CBOR, HEADER, JSON, KEY, IndexField
 from flyq.model.limits import KIB, MIB
 from flyq.records.decoding.keys import read_keys
@@ -29,6 +33,8 @@ from flyq.records.decoding.slices import Slice, Slices, open_slices
 from flyq.records.formats.body import Columns
 from flyq.records.header import BatchHeader
 from flyq.records.message import Headers
+from flyq.registry.decoder import RecordDecoder, prefix_of
+from flyq.schema.framing import PREFIX_SIZE
 from flyq.secondary.part import MAX_TERM
 
 MAX_DOCUMENT = 256 * KIB
@@ -43,27 +49,41 @@ MAX_BATCH_TERM_BYTES = 16 * MIB
 """The memory limit for one field's distinct terms in one batch."""
 UNINDEXED = b"\xff" * MAX_TERM
 """A placeholder term that replaces a batch's terms if they exceed `MAX_BATCH_TERM_BYTES`. It counts as one failure.
-Every lookup reads the batches that have this term."""
+A batch with an undecoded record has it too. Every lookup reads the batches that have this term."""
 _TERM_OVERHEAD = 100
 _HEADERS_PER_STEP = 8
 _MAX_INT_BITS = 4_000
 
-_UNREADABLE = object()
+_HeaderColumn: TypeAlias = Sequence[Headers | None] | None
+_UNREADABLE, _NOT_FRAMED = object(), object()
 _decode_json = msgspec.json.Decoder().decode
 
 
 class Extracted(NamedTuple):
-    """One field's terms in a batch, the position of each term's record, and the number of unreadable records."""
+    """One field's terms in a batch, the position of each term's record, and the number of unreadable records.
+
+    `undecoded` has the position and error of those among them that are framed with a schema.
+    """
 
     terms: Sequence[bytes]
     records: Sequence[int]
     failures: int
+    undecoded: Sequence[tuple[int, str]] = ()
+
+    def indexed(self) -> Extracted:
+        """Return what the index stores for these records."""
+        return Extracted([*self.terms, UNINDEXED], (), self.failures) if self.undecoded else self
+
+
+class _Undecoded(NamedTuple):
+    reason: str
 
 
 class Extractor:
     """Extracts the terms of several fields at once, so that each document is decoded only once."""
 
-    def __init__(self, fields: Sequence[IndexField]) -> None:
+    def __init__(self, fields: Sequence[IndexField], decoder: RecordDecoder | None = None) -> None:
+        self._decoder = decoder or RecordDecoder()
         self.fields = tuple(fields)
         self._needs_only_keys = [field.kind for field in fields] == [KEY]
         self._keys_and_headers = [
@@ -84,7 +104,10 @@ class Extractor:
                 return [Extracted(keys, (), 0)]
             with open_slices(batch, header) as slices:
                 # `layout` is None if the batch was small enough to be decoded whole, as a single slice.
-                return self.extract(slices[0].columns) if slices.layout is None else self._extract_slices(slices)
+                if slices.layout is not None:
+                    return self._extract_slices(slices)
+                found = self.extract(slices[0].columns)
+                return [extracted.indexed() for extracted in found] if self._json else found
         except (CorruptBatch, UnsupportedCodec):
             return [Extracted((), (), header.record_count)] * len(self.fields)
 
@@ -97,7 +120,7 @@ class Extractor:
         if part.raw is None or columns.headers is None:
             yield self.extract(columns)
             return
-        yield self.extract(Columns(None, columns.keys, columns.values, None, None))
+        yield self._extract(Columns(None, columns.keys, columns.values, None, None), columns.headers)
         headers = iter(columns.headers[0] or ())
         while group := tuple(islice(headers, _HEADERS_PER_STEP)):
             yield self.extract(Columns(None, None, [None], [group], None))
@@ -110,7 +133,7 @@ class Extractor:
             for field_number, (terms, extracted) in enumerate(zip(found, step, strict=True)):
                 failures[field_number] += extracted.failures
                 if terms is not None:
-                    new_terms = {term[:MAX_TERM] for term in extracted.terms} - terms
+                    new_terms = {term[:MAX_TERM] for term in extracted.indexed().terms} - terms
                     terms |= new_terms
                     sizes[field_number] += sum(map(len, new_terms)) + _TERM_OVERHEAD * len(new_terms)
                     if sizes[field_number] > MAX_BATCH_TERM_BYTES:
@@ -122,15 +145,32 @@ class Extractor:
 
     def extract(self, columns: Columns) -> list[Extracted]:
         """Return one result per field, in order. Invalid record contents never raise."""
+        return self._extract(columns, columns.headers)
+
+    def _extract(self, columns: Columns, framing: _HeaderColumn) -> list[Extracted]:
+        """`framing` has the headers that may name the values' schemas."""
         found = {
             number: _key_terms(columns.keys) if field.kind == KEY else _header_terms(columns.headers, field.path[0])
             for number, field in self._keys_and_headers
         }
         if self._json:
-            found |= _document_terms(columns.values, _read_json, self._json)
+            found |= _document_terms(columns.values, _read_json, self._json, partial(self._read_framed, framing))
         if self._cbor:
             found |= _document_terms(columns.values, _read_cbor, self._cbor)
         return [found[field_number] for field_number in range(len(self.fields))]
+
+    def _read_framed(self, column: _HeaderColumn, position: int, value: bytes) -> Any:
+        headers = () if column is None else column[position] or ()
+        if not (prefix := prefix_of(value, headers, "value")):
+            return _NOT_FRAMED
+        try:
+            return self._decoder.decode(value, headers, "value", MAX_DOCUMENT)
+        except NotRegistered as error:
+            # A JSON object can be read without its schema, which an external registry may have.
+            document = _read_json(value[PREFIX_SIZE:]) if len(prefix) == PREFIX_SIZE else None
+            return document if type(document) is dict else _Undecoded(error.message)
+        except FlyqError as error:
+            return _Undecoded(error.message)
 
 
 def _key_terms(keys: Sequence[bytes | None] | None) -> Extracted:
@@ -141,11 +181,13 @@ def _key_terms(keys: Sequence[bytes | None] | None) -> Extracted:
     return _from_pairs([(i, key) for i, key in enumerate(keys) if key is not None], 0)
 
 
-def _from_pairs(pairs: Sequence[tuple[int, bytes]], failures: int) -> Extracted:
-    return Extracted([term for _, term in pairs], [i for i, _ in pairs], failures)
+def _from_pairs(
+    pairs: Sequence[tuple[int, bytes]], failures: int, undecoded: Sequence[tuple[int, str]] = ()
+) -> Extracted:
+    return Extracted([term for _, term in pairs], [i for i, _ in pairs], failures, undecoded)
 
 
-def _header_terms(column: Sequence[Headers | None] | None, header_name: str) -> Extracted:
+def _header_terms(column: _HeaderColumn, header_name: str) -> Extracted:
     pairs = [
         (i, value)
         for i, headers in enumerate(column or ())
@@ -157,15 +199,24 @@ def _header_terms(column: Sequence[Headers | None] | None, header_name: str) -> 
 
 
 def _document_terms(
-    values: Sequence[bytes | None], read: Callable[[bytes], Any], paths: Sequence[tuple[int, tuple[str, ...]]]
+    values: Sequence[bytes | None],
+    read: Callable[[bytes], Any],
+    paths: Sequence[tuple[int, tuple[str, ...]]],
+    read_framed: Callable[[int, bytes], Any] = lambda position, value: _NOT_FRAMED,
 ) -> dict[int, Extracted]:
     """Return the terms by field number. Works record by record, so that only one decoded document is in memory."""
     found: dict[int, list[tuple[int, bytes]]] = {field_number: [] for field_number, _ in paths}
     failures = dict.fromkeys(found, 0)
+    undecoded: list[tuple[int, str]] = []
     for i, value in enumerate(values):
         if value is None:
             continue
         document = read(value)
+        if type(document) is not dict and (framed := read_framed(i, value)) is not _NOT_FRAMED:
+            document = framed
+            if type(framed) is _Undecoded:
+                undecoded.append((i, framed.reason))
+                document = _UNREADABLE
         for field_number, path in paths:
             terms = None if document is _UNREADABLE else _terms(document, path)
             if terms is None:
@@ -173,7 +224,7 @@ def _document_terms(
             else:
                 for term in terms:
                     found[field_number].append((i, term))
-    return {field_number: _from_pairs(pairs, failures[field_number]) for field_number, pairs in found.items()}
+    return {number: _from_pairs(pairs, failures[number], undecoded) for number, pairs in found.items()}
 
 
 def _read_json(value: bytes) -> Any:

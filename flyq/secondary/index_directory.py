@@ -10,6 +10,8 @@ from collections.abc import Iterable
 from hashlib import blake2b
 
 from flyq.host.filesystem import FileSystem
+from flyq.model.index_fields import JSON
+from flyq.secondary.file_writer import PartSummary
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import IndexDamaged
 from flyq.storage.files.file_cache import FileCache
@@ -18,16 +20,22 @@ DIRECTORY = "lookup"
 SUFFIX = ".lookup"
 
 
-def path_of(directory: str, topic_id: int, field: str, base: int, next_offset: int) -> str:
-    """Return the path of the file that indexes `field` for the offsets [base, next_offset).
+def path_of(directory: str, topic_id: int, part: PartSummary) -> str:
+    """Return the path of a part's file.
 
     The name depends on the topic id, so a recreated topic never uses an old file.
     """
-    return f"{directory}/{_tag(topic_id, field)}-{base:020d}-{next_offset:020d}{SUFFIX}"
+    tag = _tag(topic_id, part.field, part.failures)
+    return f"{directory}/{tag}-{part.base:020d}-{part.next_offset:020d}{SUFFIX}"
 
 
-def _tag(topic_id: int, field: str) -> str:
-    return blake2b(f"{topic_id}:{field}".encode(), digest_size=8).hexdigest()
+def _tag(topic_id: int, field: str, failures: int) -> str:
+    """Up to 0.11.0, a json field's failures included all records with schemas, which lookups would miss.
+
+    Such a file now has another tag, so that an older one is deleted and rebuilt, also after a rollback.
+    """
+    variant = ",schemas" if failures and field.startswith(f"{JSON}:") else ""
+    return blake2b(f"{topic_id}:{field}{variant}".encode(), digest_size=8).hexdigest()
 
 
 def open_directory(
@@ -37,7 +45,7 @@ def open_directory(
 
     All other files are deleted. Raises `OSError`.
     """
-    tags = {_tag(topic_id, field): field for field in fields}
+    tags = {_tag(topic_id, field, failures): field for field in fields for failures in (0, 1)}
     found: dict[str, list[IndexFile]] = {field: [] for field in tags.values()}
     damaged: list[str] = []
     if not fs.is_dir(directory):
@@ -55,7 +63,10 @@ def open_directory(
             damaged.append(str(error))
             fs.unlink(path)
             continue
-        found[field].append(file)
+        if name.startswith(_tag(topic_id, field, file.footer.failures)):
+            found[field].append(file)
+        else:
+            file.remove()
     return {field: _disjoint(files) for field, files in found.items()}, damaged
 
 

@@ -22,6 +22,7 @@ from flyq.model.limits import MIB
 from flyq.records.batch_scan import scan_run
 from flyq.records.header import CODEC_MASK, PREFIX_SIZE, BatchHeader, parse_header
 from flyq.records.verified_runs import list_headers
+from flyq.registry.decoder import RecordDecoder
 from flyq.secondary.blocks import blocks_of_part, merged_blocks
 from flyq.secondary.description import FieldDescription, describe
 from flyq.secondary.field_index import AnyPart, FieldIndex, matches_log
@@ -51,8 +52,11 @@ Pace = Callable[[int], None]
 class PartitionIndex:
     """The indexes of one log. Only the indexing thread may call `configure`, `step`, `spill` and `merge`."""
 
-    def __init__(self, fs: FileSystem, log: Log, cache: FileCache, clock: Clock) -> None:
+    def __init__(
+        self, fs: FileSystem, log: Log, cache: FileCache, clock: Clock, decoder: RecordDecoder | None = None
+    ) -> None:
         self.log = log
+        self.decoder = decoder
         self._fs = fs
         self._cache = cache
         self._clock = clock
@@ -242,7 +246,7 @@ class PartitionIndex:
     def _extractor(self, field_indexes: Sequence[FieldIndex]) -> Extractor:
         key = tuple(field_index.field for field_index in field_indexes)
         if key not in self._extractors:
-            self._extractors[key] = Extractor(key)
+            self._extractors[key] = Extractor(key, self.decoder)
         return self._extractors[key]
 
     def _prune(self) -> None:
@@ -296,7 +300,7 @@ class PartitionIndex:
         clock = self._clock
         started = clock.monotonic() - build_seconds
         directory = self.log.subdirectory(DIRECTORY)
-        path = path_of(directory, self._topic_id, summary.field, summary.base, summary.next_offset)
+        path = path_of(directory, self._topic_id, summary)
 
         def elapsed_ms() -> int:
             return int((clock.monotonic() - started) * 1000)
@@ -381,7 +385,7 @@ def _add_batches(parts: Sequence[MemoryPart], found: Sequence[tuple[BatchHeader,
     for header, extracted in found:
         offset, covered_to = header.base_offset, min(header.next_offset, limit)
         for number, part in enumerate(parts):
-            terms, _, failures = extracted[number]
+            terms, _, failures, _ = extracted[number]
             part.add(terms, offset if offset > part.base else part.base)
             part.advance(covered_to, header.leader_epoch, header.record_count, failures)
             is_full |= part.size >= MAX_PART_BYTES

@@ -19,6 +19,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, OffsetOutOfRange, UnsupportedCodec
 from flyq.model.index_fields import IndexField
 from flyq.model.limits import MIB
+from flyq.model.messages.lookup import Undecoded
 from flyq.records.decoding.slices import open_slices
 from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.reader import record_offsets
@@ -59,6 +60,7 @@ class SearchResult(msgspec.Struct):
 
     `next` is the `start` from which to resume, or -1 if the search is complete. `indexed_to` is the offset below which
     the field is indexed without gaps. `scanned` is the total size of the examined batches, in bytes.
+    `undecoded` describes the searched records that have a schema, and could not be decoded.
     """
 
     offsets: list[int]
@@ -68,6 +70,7 @@ class SearchResult(msgspec.Struct):
     log_start_offset: int
     indexed_to: int
     scanned: int
+    undecoded: Undecoded = msgspec.field(default_factory=Undecoded)
 
 
 class _LimitReached(Exception):
@@ -102,7 +105,7 @@ class _Search:
         self._deadline_passed = deadline_passed
         self._term = query.value[:MAX_TERM]
         self._prefix = query.prefix and len(query.value) <= MAX_TERM
-        self._extractor = Extractor([query.field])
+        self._extractor = Extractor([query.field], index.decoder)
         watermark, start = min(log.high_watermark, query.end), log.log_start_offset
         self._low, self._high = start, watermark
         if query.start != DEFAULT_START:
@@ -239,7 +242,7 @@ class _Search:
             part_end, candidates = self._index.find(part, self._term, prefix=self._prefix, low=low, high=high)
             # `failures` counts the records and batches that the part could not index.
             if candidates is not None and (part.footer if isinstance(part, IndexFile) else part).failures:
-                # A batch with too many terms (field values) is indexed only under the placeholder `UNINDEXED`.
+                # A batch with too many terms (field values) or an undecoded record has the placeholder `UNINDEXED`.
                 # Such batches may contain matches, so they are candidates too.
                 unindexed_end, unindexed = self._index.find(part, UNINDEXED, prefix=False, low=low, high=high)
                 part_end = min(part_end, unindexed_end)
@@ -257,9 +260,22 @@ class _Search:
         self._pace(header.size)
         if not self._query.read_uncommitted and self._log.is_aborted(header):
             return
-        offsets = self._matching(batch, header)
-        if not offsets:
-            return
+        offsets, undecoded = self._matching(batch, header)
+        try:
+            if offsets:
+                self._accept(batch, header, offsets)
+        except _LimitReached:  # the next search examines the rest of the range
+            self._report([(offset, reason) for offset, reason in undecoded if not self._low <= offset < self._high])
+            raise
+        self._report(undecoded)
+
+    def _report(self, undecoded: list[tuple[int, str]]) -> None:
+        total = self.found.undecoded
+        if undecoded and not total.records:
+            total.offset, total.reason = undecoded[-1 if self._query.newest_first else 0]
+        total.records += len(undecoded)
+
+    def _accept(self, batch: memoryview, header: BatchHeader, offsets: list[int]) -> None:
         query, found = self._query, self.found
         if found.batches and self._size + header.size > query.max_bytes:
             raise _LimitReached
@@ -277,23 +293,29 @@ class _Search:
             if self._low < self._high:
                 raise _LimitReached
 
-    def _matching(self, batch: memoryview, header: BatchHeader) -> list[int]:
-        """Return the sorted offsets of the batch's matching records in [low, high), excluding deleted records."""
+    def _matching(self, batch: memoryview, header: BatchHeader) -> tuple[list[int], list[tuple[int, str]]]:
+        """Return the sorted offsets of the batch's matching records in [low, high), excluding deleted records.
+
+        The second list has the offset and error of each record in that range that could not be decoded.
+        """
         if header.record_count == 0:
-            return []
+            return [], []
         value, prefix = self._query.value, self._query.prefix
         low, high = max(self._low, self._log.log_start_offset), self._high
         matching: list[int] = []
+        undecoded: list[tuple[int, str]] = []
         # No consumer can read an undecodable batch, so it has no matches.
         with suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
             for batch_slice in slices:
-                record_indexes = {
-                    record_index
-                    for (found,) in self._extractor.extract_slice(batch_slice)
-                    for record_index, term in zip(found.records, found.terms, strict=True)
-                    if term == value or (prefix and term.startswith(value))
-                }
                 offsets = record_offsets(batch_slice.header, batch_slice.columns)
+                record_indexes: set[int] = set()
+                for (found,) in self._extractor.extract_slice(batch_slice):
+                    record_indexes.update(
+                        record_index
+                        for record_index, term in zip(found.records, found.terms, strict=True)
+                        if term == value or (prefix and term.startswith(value))
+                    )
+                    undecoded += [(offsets[at], reason) for at, reason in found.undecoded if low <= offsets[at] < high]
                 matching += [
                     offset
                     for offset in (offsets[record_index] for record_index in sorted(record_indexes))
@@ -301,4 +323,4 @@ class _Search:
                 ]
                 limit = self._query.limit
                 matching = matching[-limit:] if self._query.newest_first else matching[:limit]
-        return matching
+        return matching, undecoded

@@ -37,7 +37,7 @@ def check_field(
     Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
     """
     found: list[IndexGap] = []
-    extractor = Extractor([field])
+    extractor = Extractor([field], index.decoder)
     while True:
         offset = max(offset, index.log.log_start_offset)
         part = next((part for part in index.parts(field.text) if part.next_offset > offset), None)
@@ -82,12 +82,17 @@ def _check_chunk(
             pace(header.size)
     if not bases:
         return end
+    always_read: set[int] = set()
     for chunk in index.chunks(part):
         for term, offsets in zip(*chunk, strict=True):
             for candidate in (offsets,) if isinstance(offsets, int) else offsets:
                 if bases[0] <= candidate < next_to_check:
-                    missing.discard((term, bases[bisect_right(bases, candidate) - 1]))
+                    base = bases[bisect_right(bases, candidate) - 1]
+                    missing.discard((term, base))
+                    if term == UNINDEXED:  # its schema may have arrived since
+                        always_read.add(base)
         pace(0)
+    missing = {(term, base) for term, base in missing if base not in always_read}
     if missing:
         first = min(base for _, base in missing)
         raise IndexDamaged(f"{len(missing)} values are missing from the index, starting at offset {first}")

@@ -24,6 +24,7 @@ from flyq.model.messages.remote import VerifyRemoteLogResponse
 from flyq.model.request import Peer
 from flyq.net.client_table import ClientTable
 from flyq.raft.interfaces import Consensus
+from flyq.registry.decoder import RecordDecoder
 from flyq.replica.demotion.delay_report import Suspension
 from flyq.replica.maintenance.compactor import Compactor
 from flyq.replica.maintenance.secondary import SecondaryIndexes
@@ -98,6 +99,7 @@ class LogContext(BrokerContext):
     """Registers a callback for when a partition is flushed up to an offset; see `FlushWatch.add`."""
     isolation: Isolation
     """Runs third-party record validators."""
+    decoder: RecordDecoder
     lease_held: Callable[[], bool]
     """Whether this broker holds its leader lease (L9)."""
     verify_remote_log: Callable[[PartitionId, int], Awaitable[VerifyRemoteLogResponse]]

@@ -62,9 +62,9 @@ def parse_where(text: str) -> Where:
 
 
 async def _warn_of_schemas(client: Client, where: Where, tps: Sequence[TopicPartition]) -> None:
-    """An index sees bytes. Only the latest records are checked, because a search must not read the topic."""
+    """Only `json:` indexes decode. Only the latest records are checked, because a search must not read the topic."""
     field = "key" if where.field == "key" else "value"
-    if where.field.startswith("header:"):
+    if where.field.startswith(("header:", "json:")):
         return
     with suppress(FlyqError):  # the search reports what matters
         async with client.consumer(auto_offset_reset="none") as consumer:

@@ -7,6 +7,7 @@ at a time, up to the end offset that it had at the start of the lookup.
 from __future__ import annotations
 
 import asyncio
+import logging
 from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
@@ -30,10 +31,13 @@ from flyq.model.messages.core import READ_COMMITTED
 from flyq.model.messages.lookup import (
     DEFAULT_START,
     SEARCH_COMPLETE,
+    TOO_OLD_TO_DECODE,
     LookupPartition,
     LookupRequest,
     LookupResponse,
     LookupResult,
+    Undecoded,
+    decodes_values,
 )
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
@@ -41,6 +45,8 @@ from flyq.records.header import iter_headers
 _MAX_SINGLE_REQUESTS = 8
 """The requests in flight to a broker that searches one partition per request. This bounds the responses' memory."""
 _MAX_PAGE_BYTES = 1 << 20
+
+_log = logging.getLogger("flyq.client")
 
 
 class LookupQuery(msgspec.Struct, frozen=True):
@@ -92,12 +98,17 @@ class _PartitionMatches(Stream):
         self._newest_first = query.newest_first
         self._settings = settings
         self._end = -1
+        self.undecoded: list[Undecoded | None] = []
+        """The reports of the pages that may have missed records. None is that of a broker that decodes nothing."""
+        self._decodes = decodes_values(query.field)
 
     def accept(self, result: LookupResult, payload: memoryview) -> None:
         """Take the next page. Raises `CorruptBatch`."""
         if self._end < 0:
             self._end = result.high_watermark
         self.put(iter(self._records_at([offset for offset in result.offsets if offset < self._end], payload)))
+        if self._decodes and (result.undecoded is None or result.undecoded.records):
+            self.undecoded.append(result.undecoded)
         self.start = result.next
         self.is_complete = result.next == SEARCH_COMPLETE or (not self._newest_first and result.next >= self._end)
 
@@ -130,8 +141,24 @@ async def look_up(
             raise UnknownPartition(f"topic {topic} has partitions 0 to {count - 1}, not {number}")
     settings = ConsumerSettings(max_decompressed_bytes=query.max_decompressed_bytes)
     streams = [_PartitionMatches(TopicPartition(topic, number), query, settings) for number in numbers]
-    async for record in merged(streams, partial(_fill, cluster, query), query.limit, newest_first=query.newest_first):
-        yield record
+    fill = partial(_fill, cluster, query)
+    try:
+        async for record in merged(streams, fill, query.limit, newest_first=query.newest_first):
+            yield record
+    finally:
+        _warn_of_undecoded(query.field, streams)
+
+
+def _warn_of_undecoded(field: str, streams: Sequence[_PartitionMatches]) -> None:
+    reports = [(stream.tp, report) for stream in streams for report in stream.undecoded if report is not None]
+    if reports:
+        tp, first = reports[0]
+        _log.warning(
+            "the lookup by %s skipped records that could not be decoded (%d in all), such as offset %d of %s: %s",
+            field, sum(report.records for _, report in reports), first.offset, tp, first.reason,
+        )  # fmt: skip
+    if old := next((stream.tp for stream in streams if None in stream.undecoded), None):
+        _log.warning("the lookup by %s may miss records of %s: %s", field, old, TOO_OLD_TO_DECODE)
 
 
 async def _fill(cluster: Cluster, query: LookupQuery, streams: Sequence[_PartitionMatches]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import chain, takewhile
@@ -25,7 +26,15 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_PARTITIONS, MAX_LOOKUP_VALUE, MIB
 from flyq.model.messages.core import TopicInfo
-from flyq.model.messages.lookup import DEFAULT_START, SEARCH_COMPLETE, LookupPartition, LookupRequest, LookupResult
+from flyq.model.messages.lookup import (
+    DEFAULT_START,
+    SEARCH_COMPLETE,
+    TOO_OLD_TO_DECODE,
+    LookupPartition,
+    LookupRequest,
+    LookupResult,
+    decodes_values,
+)
 from flyq.protocol import apis
 from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import ALL_FORMATS, iter_headers
@@ -72,7 +81,7 @@ class RestLookup:
         limit, deadline = template.limit, loop.time() + _PAGE_SECONDS
         records: list[dict[str, Any]] = []
         bytes_left, decoding = _PAGE_BYTES, self._schemas.decoding_for(request)
-        probe = _Probe(self._dispatch, self._queue, request, topic, template)
+        probe = _Probe(self._dispatch, self._queue, request, topic, template, partial(self._undecoded, template))
         while position < len(partition_ids):
             template.partitions = [LookupPartition(topic.topic_id, partition_ids[position], start)]
             template.limit = limit - len(records)
@@ -81,6 +90,8 @@ class RestLookup:
                 result = found.partitions[0]
                 if not unavailable.succeeded(partition_ids[position], result):
                     result = LookupResult(next=SEARCH_COMPLETE)
+                elif undecoded := self._undecoded(template, result):
+                    unavailable.add_undecoded(partition_ids[position], *undecoded)
                 matches, bytes_left = await _format_matches(result.offsets, payload, bytes_left, decoding)
             records += [{"topic": topic.name, "partition": partition_ids[position], **record} for record in matches]
             if len(matches) < len(result.offsets):
@@ -104,6 +115,13 @@ class RestLookup:
             document |= await held_back(self._dispatch, request, topic.topic_id, finished)
         return json_response(document)
 
+    def _undecoded(self, query: LookupRequest, result: LookupResult) -> tuple[int | None, int | None, str] | None:
+        """Return the number of records that the leader has not decoded, and the offset and error of the first."""
+        if (found := result.undecoded) is not None:
+            return (found.records, found.offset, found.reason) if found.records else None
+        is_incomplete = decodes_values(query.field) and self._schemas.decoder.registry.exists
+        return (None, None, TOO_OLD_TO_DECODE) if is_incomplete else None
+
 
 class _Probe:
     """Finds the partitions that need no search of their own, with one request to each leader."""
@@ -115,7 +133,9 @@ class _Probe:
         request: web.Request,
         topic: TopicInfo,
         query: LookupRequest,
+        undecoded: Callable[[LookupResult], object],
     ) -> None:
+        self._undecoded = undecoded
         self._dispatch = dispatch
         self._queue = queue
         self._request = request
@@ -142,7 +162,8 @@ class _Probe:
             message = replace(self._query, partitions=partitions, limit=1)
             found, _ = await self._dispatch(self._request, apis.LOOKUP, message)
             for result in found.partitions:
-                if not (result.error or result.deferred or result.offsets) and result.next == SEARCH_COMPLETE:
+                needs_search = result.error or result.deferred or result.offsets or self._undecoded(result)
+                if not needs_search and result.next == SEARCH_COMPLETE:
                     self._has_no_match[result.partition] = True
 
 

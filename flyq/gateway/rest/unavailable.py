@@ -28,10 +28,17 @@ class Unavailable:
             raise error
         self._reasons[partition] = error.message
 
-    def add_undecoded(self, partition: int, records: int, offset: int, reason: str) -> None:
-        """Count records that may match, but cannot be decoded. `offset` and `reason` are those of the first."""
-        first = {"partition": partition, "records": 0, "offset": offset, "reason": reason}
-        self._undecoded.setdefault(partition, first)["records"] += records
+    def add_undecoded(self, partition: int, records: int | None, offset: int | None, reason: str) -> None:
+        """Count records that may match, but were not decoded. `offset` and `reason` are those of the first."""
+        if (row := self._undecoded.get(partition)) is None:
+            self._undecoded[partition] = {
+                "partition": partition,
+                "records": records,
+                "offset": offset,
+                "reason": reason,
+            }
+        elif records is not None:
+            row["records"] = (row["records"] or 0) + records
 
     def succeeded(self, partition: int, result: Result) -> bool:
         """Return whether `result` has no error. An error is passed to `add`."""

@@ -13,6 +13,12 @@ DEFAULT_START = -1
 """A value of `start`: begin at the log start offset or, with `newest_first`, at the high watermark."""
 SEARCH_COMPLETE = -1
 """A value of `next`: the search is complete."""
+TOO_OLD_TO_DECODE = "the leader's release cannot search records that have a schema; finish the upgrade"
+
+
+def decodes_values(indexed_field: str) -> bool:
+    """Return whether a lookup by this field decodes records with their schemas."""
+    return indexed_field.strip().startswith("json:")
 
 
 class LookupPartition(PartitionRef):
@@ -45,6 +51,14 @@ class LookupRequest(Message):
     read_uncommitted: bool = False
 
 
+class Undecoded(Message):
+    """The records that have a schema and may match, but could not be decoded. `offset` and `reason` are the first's."""
+
+    records: int = 0
+    offset: int = -1
+    reason: str = ""
+
+
 class LookupResult(PartitionResult):
     """The matching records.
 
@@ -56,6 +70,7 @@ class LookupResult(PartitionResult):
         indexed_to: The secondary index covers all offsets below this offset.
         scanned: Bytes that were read to find the matches.
         deferred: The request reached a limit before this partition, so ask for it again. No other field applies.
+        undecoded: Set for a `json:` field, unless the broker is too old to search records with schemas.
     """
 
     size: int = 0
@@ -66,6 +81,7 @@ class LookupResult(PartitionResult):
     indexed_to: int = -1
     scanned: int = 0
     deferred: bool = False
+    undecoded: Undecoded | None = None
 
 
 class LookupResponse(Message):

@@ -20,6 +20,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.index_fields import index_fields
 from flyq.model.limits import MIB
 from flyq.model.token_bucket import Throttle
+from flyq.registry.decoder import RecordDecoder
 from flyq.replica.context import ReplicaContext
 from flyq.replica.maintenance.backlog_trend import BacklogTrend
 from flyq.replica.maintenance.index_memory import IndexMemory
@@ -43,6 +44,9 @@ USUAL_TIME_SHARE = 1 / 3
 """The share of the time for indexing while it keeps up. It competes for the GIL with produce requests."""
 RETRY_SECONDS = 30.0
 """Retry delay after indexing a log has failed, for example on a full disk."""
+_SCHEMAS_SECONDS = 10.0
+"""How long a starting broker waits for its schemas. Every lookup reads the records that are indexed without them."""
+_SCHEMAS_POLL_SECONDS = 0.02
 _DUE = -1
 """Stands for the high watermark of a partition that must be visited even if it has no new records."""
 
@@ -70,8 +74,14 @@ def _scan_intervals(served: Sequence[Partition]) -> int:
 class Indexer:
     """Builds the indexes. On the event loop, call `start` once partitions are served and `stop` before logs close."""
 
-    def __init__(self, context: ReplicaContext, fs: FileSystem, settings: IndexerSettings = INDEXER_DEFAULTS) -> None:
-        self.lookups = Lookups(fs, context.clock)
+    def __init__(
+        self,
+        context: ReplicaContext,
+        fs: FileSystem,
+        settings: IndexerSettings = INDEXER_DEFAULTS,
+        decoder: RecordDecoder | None = None,
+    ) -> None:
+        self.lookups = Lookups(fs, context.clock, decoder or RecordDecoder())
         self.backlog = BacklogTrend(USUAL_TIME_SHARE)
         self._context = context
         self._memory = IndexMemory(self.lookups.indexes, settings.memory)
@@ -96,6 +106,9 @@ class Indexer:
         await self.lookups.stop()
 
     async def _run(self, partitions: Callable[[], Iterable[Partition]]) -> None:
+        deadline = self._loop.time() + _SCHEMAS_SECONDS
+        while self.lookups.decoder.registry.is_loading and self._loop.time() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(_SCHEMAS_POLL_SECONDS)
         chosen: dict[Partition, int] = {}
         next_scan_at = self._loop.time()
         while True:

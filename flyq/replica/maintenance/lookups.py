@@ -21,6 +21,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField
 from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_SCAN_BYTES
 from flyq.model.request import Peer
+from flyq.registry.decoder import RecordDecoder
 from flyq.replica.maintenance.io_throttle import IoThrottle, Stopped
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import Query, SearchResult, search
@@ -46,7 +47,8 @@ T = TypeVar("T")
 class Lookups:
     """Holds the secondary indexes and runs queries on them. Use it only from the event loop."""
 
-    def __init__(self, fs: FileSystem, clock: Clock) -> None:
+    def __init__(self, fs: FileSystem, clock: Clock, decoder: RecordDecoder) -> None:
+        self.decoder = decoder
         self.indexes: dict[PartitionId, PartitionIndex] = {}
         self.stopping = threading.Event()
         self._fs = fs
@@ -64,7 +66,7 @@ class Lookups:
         partition = log.identity.partition_id
         index = self.indexes.get(partition)
         if index is None or index.log is not log:
-            index = self.indexes[partition] = PartitionIndex(self._fs, log, self._cache, self._clock)
+            index = self.indexes[partition] = PartitionIndex(self._fs, log, self._cache, self._clock, self.decoder)
         return index
 
     def keep_only(self, partitions: set[PartitionId]) -> None:

@@ -81,12 +81,12 @@ def test_binary_data_that_only_looks_framed_stays_as_it_is(flyq, topic, address)
     assert code and not out and "--skip-corrupt" in err
 
 
-def test_a_search_finds_framed_json_or_says_that_it_cannot(flyq, topic, register):
+def test_a_search_finds_framed_json(flyq, topic, register):
     register("JSON")
     assert flyq("admin", "topics", "alter", topic, "-c", "index.secondary=json:id").code == 0
     flyq("produce", topic, *SCHEMA, '{"id": 42}')
     _, out, err = flyq("consume", topic, "--where", "json.id=42")
-    assert out == b'{"id":42}\n' or "cannot match" in err
+    assert (out, err) == (b'{"id":42}\n', "")
 
 
 def test_a_command_without_framed_records_imports_no_library(flyq, topic, shell):

@@ -133,3 +133,23 @@ async def test_keys_are_decoded_in_searches_lookups_and_dead_letters(topic):
     assert json.loads(found["decoded"]["key"]["json"]) == "ann"
     letters = (await topic.call("GET", f"/dead-letters/{topic.name}"))["letters"]
     assert [letter.get("decoded") for letter in letters] == [None, found["decoded"]]
+
+
+async def test_a_lookup_finds_all_formats_and_reports_the_rest(topic, caplog):
+    avro, proto, plain = await topic.three_formats()
+    await topic.fill(avro, prefix(UNKNOWN), proto, plain, avro[:5] + b"\2", configs={"index.secondary": "json:order"})
+    page = await topic.get("lookup", field="json:order", value="21", order="oldest")
+    reason = f"schema {UNKNOWN} is not in this cluster's registry"
+    assert offsets(page) == [0, 2, 3]
+    assert page["undecoded"] == [{"partition": 0, "records": 1, "offset": 1, "reason": reason}]
+    assert [found.offset async for found in topic.client.lookup(topic.name, "json:order", "21")] == [3, 2, 0]
+    assert f"(1 in all), such as offset 1 of {topic.name}-0: {reason}" in caplog.text
+
+
+async def test_a_lookup_reports_a_partition_without_matches(topic):
+    await topic.fill(configs={"index.secondary": "json:order"})
+    await topic.client.admin.create_partitions(topic.name, 3)
+    async with topic.client.producer() as producer:
+        await producer.send_and_wait(topic.name, prefix(UNKNOWN), partition=2)
+    page = await topic.get("lookup", field="json:order", value="21")
+    assert [row["partition"] for row in page["undecoded"]] == [2]

@@ -16,6 +16,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_TRANSACTION_TIMEOUT_MS, OFFSETS_RETENTION_MS
 from flyq.model.messages.remote import VerifyRemoteLogResponse
 from flyq.net.client_table import ClientTable
+from flyq.registry.decoder import RecordDecoder
 from flyq.replica.maintenance.compactor import CompactionSettings, Compactor
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.metrics import FlushWatch
@@ -65,6 +66,7 @@ class Contexts:
             "new_replica_problems": lambda partition: {},
             "when_flushed": FlushWatch().add,
             "isolation": Isolation(),
+            "decoder": RecordDecoder(),
             "lease_held": lambda: True,
             "follower_reads": False,
             "reaches_cluster": lambda: True,

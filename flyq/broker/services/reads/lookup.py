@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -17,8 +19,9 @@ from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog,
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields, parse_index_field
 from flyq.model.limits import KIB, MAX_LOOKUP_BYTES, MAX_LOOKUP_SCAN_BYTES
-from flyq.model.messages.lookup import LookupPartition, LookupRequest, LookupResponse, LookupResult
+from flyq.model.messages.lookup import LookupPartition, LookupRequest, LookupResponse, LookupResult, decodes_values
 from flyq.model.request import Peer, Reply, ServiceRequest
+from flyq.registry.decoder import RecordDecoder
 from flyq.secondary.search import Query, SearchResult
 
 _EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
@@ -65,7 +68,7 @@ async def lookup(
         except FlyqError as error:
             results[search.position] = _failure(context, ref, error)
             continue
-        result = results[search.position] = _success(ref, matches)
+        result = results[search.position] = _success(ref, matches, message.field)
         context.metrics.topic(search.partition.topic).sent_bytes.value += result.size
         payload += matches.batches
         bytes_left -= result.size
@@ -101,12 +104,29 @@ async def _run(
     try:
         if max_bytes <= _EXHAUSTED_THRESHOLD_BYTES:
             raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
-        return await context.secondary.look_up([(it.partition.id, it.query) for it in searches], max_bytes, peer)
+        queries = [(it.partition.id, it.query) for it in searches]
+        return await _with_latest_schemas(context.decoder, partial(context.secondary.look_up, queries, max_bytes, peer))
     except FlyqError as error:
         return [error] * len(searches)
 
 
-def _success(ref: LookupPartition, matches: SearchResult) -> LookupResult:
+async def _with_latest_schemas(
+    decoder: RecordDecoder, search: Callable[[], Awaitable[list[SearchResult | FlyqError]]]
+) -> list[SearchResult | FlyqError]:
+    """Search again if a record could not be decoded, and this broker's copy of the registry was behind."""
+    state, versions = decoder.registry.state, decoder.registry.state.version_count
+    outcomes = await search()
+    undecoded = [it.undecoded for it in outcomes if isinstance(it, SearchResult) and it.undecoded.records]
+    if not undecoded:
+        return outcomes
+    if outage := await decoder.catch_up():
+        for each in undecoded:
+            each.reason += f" ({outage})"
+        return outcomes
+    return outcomes if state is decoder.registry.state and state.version_count == versions else await search()
+
+
+def _success(ref: LookupPartition, matches: SearchResult, field: str) -> LookupResult:
     return LookupResult(
         topic_id=ref.topic_id,
         partition=ref.partition,
@@ -117,6 +137,7 @@ def _success(ref: LookupPartition, matches: SearchResult) -> LookupResult:
         log_start_offset=matches.log_start_offset,
         indexed_to=matches.indexed_to,
         scanned=matches.scanned,
+        undecoded=matches.undecoded if decodes_values(field) else None,
     )
 
 
