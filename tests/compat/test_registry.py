@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from flyq import TopicPartition
+from flyq.model.messages.core import AlterTopicsRequest, TopicAlteration, TopicsResponse
+from flyq.protocol import apis
 from tests.compat.deployment import replace
 from tests.compat.versions import Version
-from tests.support.clusters.cluster import ProcessCluster
-from tests.support.registry import Registry, record
+from tests.support.clusters.cluster import Node, ProcessCluster
+from tests.support.registry import Registry, framed, record
 
 
 @pytest.mark.slow
@@ -37,3 +40,37 @@ async def test_a_write_that_an_old_leader_accepted_stops_registrations(previous:
         assert await registry.error("POST", "/subjects/next/versions", record("next"), "external") == 42205
         await registry.set_owner("flyq")
         assert await registry.register("next", record("next")) > first + 1
+
+
+@pytest.mark.heavy
+async def test_an_old_broker_neither_validates_nor_hides_records(previous: Version, tmp_path: Path, caplog) -> None:
+    async with ProcessCluster(tmp_path / "cluster", shim=False) as cluster:
+        value = framed(await Registry(cluster.nodes[1].address).register("t-value", record("a")))
+        new = await cluster.leader("_schemas")
+        client = await cluster.client()
+        await client.admin.create_topics({"t": {"num_partitions": 3, "configs": {"index.secondary": "json:a"}}})
+        old = cluster.others(new)[0]
+        await replace(cluster, previous, old)
+        await cluster.in_sync()
+        await client.admin.elect_leaders([TopicPartition("t", number) for number in range(3)])
+        await cluster.until(lambda: _leads(cluster, old), "the old broker leads")
+        async with client.producer() as producer:
+            for number in range(3):
+                await producer.send_and_wait("t", value, partition=number)
+
+        assert len([found async for found in client.lookup("t", "json:a", "1")]) == 2
+        assert "finish the upgrade" in caplog.text
+        async with aiohttp.request("GET", f"http://{new.address}/v1/topics/t/lookup?field=json:a&value=1") as response:
+            page = await response.json()
+        assert len(page["records"]) == 2 and [row["records"] for row in page["undecoded"]] == [None]
+        connection = await cluster.open(new, 30)
+        try:
+            request = AlterTopicsRequest([TopicAlteration("t", {"validators": "schema"})])
+            (result,) = (await connection.call(apis.ALTER_TOPICS, request, TopicsResponse, timeout=30)).topics
+        finally:
+            connection.abort()
+        assert f"broker {old.node_id} lacks schema" in result.message
+
+
+async def _leads(cluster: ProcessCluster, node: Node) -> bool:
+    return any(tp.topic == "t" and it.leader == node.node_id for tp, it in (await cluster.partitions()).items())

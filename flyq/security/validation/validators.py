@@ -169,6 +169,8 @@ RULES: dict[str, ValidatorFactory] = {
     "record-size": limit_record_size,
 }
 """The built-in rules by name. Each value builds a validator from the rule's argument."""
+SCHEMA_RULES: Mapping[str, str] = MappingProxyType({"schema": "value", "key-schema": "key"})
+"""The built-in rules of `schema_rules.py`, and the field that each checks. Their optional argument is a subject."""
 JSON_SCHEMA, PYTHON = "json-schema", "python"
 FILE_RULE_EXTENSIONS: Mapping[str, str] = MappingProxyType({JSON_SCHEMA: ".json", PYTHON: ".py"})
 """File extensions of the rules whose argument names a file in each broker's `validation.folder` directory."""
@@ -179,7 +181,22 @@ VALIDATORS: Registry[Validator] = Registry("validator", read_records=True, prefe
 
 def is_built_in(rule: str) -> bool:
     """Return whether a rule runs in the broker's own process."""
-    return rule.partition(":")[0] in RULES
+    name = rule.partition(":")[0]
+    return name in RULES or name in SCHEMA_RULES
+
+
+@lru_cache(maxsize=1024)
+def schema_rules(validators: str) -> tuple[str, ...]:
+    """Return the rules of a `validators` setting that need the schema registry."""
+    return tuple(rule for rule in validators.split(",") if rule.partition(":")[0] in SCHEMA_RULES)
+
+
+def check_default_validators(validators: str) -> None:
+    """Raise `InvalidConfig` for a rule that cannot be the default of all topics."""
+    if rules := schema_rules(validators):
+        raise InvalidConfig(
+            f"the validator {rules[0]} cannot be a default, because it would refuse dead letters; set it on each topic"
+        )
 
 
 @lru_cache(maxsize=1024)
@@ -204,11 +221,11 @@ def check_validator_names(validators: str) -> None:
                 raise InvalidConfig("json-schema needs a library on every broker: pip install jsonschema-rs")
         elif name in RULES:
             built_in(rule)
-        else:
+        elif name not in SCHEMA_RULES:
             VALIDATORS.scan()  # workers can load a plugin that was installed after the broker started
             plugin_names = VALIDATORS.names()
             if rule not in plugin_names:
-                suggestion = did_you_mean(name, [*RULES, *FILE_RULE_EXTENSIONS, *plugin_names])
+                suggestion = did_you_mean(name, [*RULES, *SCHEMA_RULES, *FILE_RULE_EXTENSIONS, *plugin_names])
                 raise InvalidConfig(f"there is no validator {name[:100]!r}{suggestion}")
 
 
@@ -280,7 +297,7 @@ def _rejecting_errors(rule: str) -> Iterator[None]:
 def chain_of(validators: str) -> ValidatorChain | None:
     """Return the chain for a topic's comma-separated `validators` setting, or None if it lists no rules.
 
-    Rules are not checked here: an unknown rule rejects every batch.
+    It leaves out the `schema_rules`. Rules are not checked here: an unknown rule rejects every batch.
     """
-    rules = [rule for rule in validators.split(",") if rule]
+    rules = [rule for rule in validators.split(",") if rule and rule not in schema_rules(validators)]
     return ValidatorChain(rules) if rules else None

@@ -2,12 +2,13 @@
 
 import asyncio
 import itertools
+import json
 
 import aiohttp
 import pytest
 
 from tests.support.clusters.cluster import ProcessCluster
-from tests.support.registry import Registry, record
+from tests.support.registry import Registry, framed, record
 
 pytestmark = pytest.mark.slow
 
@@ -77,3 +78,23 @@ async def test_a_broker_without_a_leader_serves_what_it_knows_and_denies_nothing
         registry.error("GET", "/subjects/known/versions/latest"),
     )
     assert answers == [known, 50301, 50301, 50301]
+
+
+async def test_every_broker_can_use_a_schema_at_once(cluster: ProcessCluster) -> None:
+    client, registry = await cluster.client(), Registry(cluster.nodes[1].address)
+    configs = {"checked": {"validators": "schema"}, "indexed": {"index.secondary": "json:a"}, "browsed": {}}
+    await client.admin.create_topics({name: {"num_partitions": 3, "configs": it} for name, it in configs.items()})
+    numbers = itertools.count()
+    async with client.producer() as producer:
+
+        async def write_with_new_schema(topic: str) -> None:
+            value = framed(await registry.register(f"{topic}-value", record("a", optional=(f"f{next(numbers)}",))))
+            await asyncio.gather(*(producer.send_and_wait(topic, value + b"\0", partition=it) for it in range(3)))
+
+        for count, node in enumerate(cluster.nodes.values(), 1):
+            await write_with_new_schema("checked")
+            await write_with_new_schema("indexed")
+            assert len([found async for found in client.lookup("indexed", "json:a", "1")]) == 3 * count
+            await write_with_new_schema("browsed")
+            _, page = await node.get("/v1/topics/browsed/records?value=%22a%22:1", 30)
+            assert len(json.loads(page)["records"]) == 3 * count
