@@ -41,6 +41,7 @@ class RecordCodecs:
     Attributes:
         chosen: The user's codecs, by field.
         automatic: The fields that are decoded if they begin with the id of a known schema.
+        warns_of_unknown_ids: Off for a script, because any binary data can begin like an id.
     """
 
     def __init__(
@@ -54,6 +55,7 @@ class RecordCodecs:
         self._prepared: dict[tuple[int, str], Any] = {}
         self._unknown_ids: set[int | None] = set()
         self._warned: set[object] = set()
+        self.warns_of_unknown_ids = sys.stdout.isatty()
 
     def finds_ids(self, records: Sequence[ConsumerRecord]) -> bool:
         return any(schema_id(getattr(record, field)) for field in self.automatic for record in records)
@@ -94,13 +96,14 @@ class RecordCodecs:
         number = schema_id(getattr(error.record, field))
         if cause is not None and cause.is_transient and not cause.is_absent:
             return False
-        if cause is not None or isinstance(error.__cause__, NotRegistered):
+        is_unknown = isinstance(error.__cause__, NotRegistered) or (cause is not None and cause.is_absent)
+        if cause is not None or is_unknown:
             self._unknown_ids.add(number)
             if len(self._unknown_ids) >= _MAX_UNKNOWN_IDS:
                 self._give_up(field, f"{_MAX_UNKNOWN_IDS} schema ids are unknown")
-        self._warn_once(
-            type(error.__cause__), f"{error.message}; such {field}s stay bytes, as with --{field}-codec raw"
-        )
+        if self.warns_of_unknown_ids or not is_unknown:
+            message = f"{error.message}; such {field}s stay bytes, as with --{field}-codec raw"
+            self._warn_once(type(error.__cause__), message)
         return True
 
     def _give_up(self, field: str, reason: str) -> None:

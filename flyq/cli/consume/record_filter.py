@@ -24,6 +24,7 @@ class RecordFilter:
         self.is_active = key is not None or bool(headers)
         is_raw = key is None or "key" not in {*codecs.automatic, *codecs.chosen}
         self._keys = RecordCodecs({}, () if is_raw else ("key",))
+        self._keys.warns_of_unknown_ids = True  # such a key might be the wanted one
 
     async def select(self, cluster: Cluster, records: list[ConsumerRecord]) -> list[ConsumerRecord]:
         """Return the records that match. Raises `UndecodableRecord` during an outage of the registry."""

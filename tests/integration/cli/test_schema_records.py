@@ -70,13 +70,9 @@ def test_keys_with_a_schema_are_written_and_found(flyq, topic, register):
 
 def test_binary_data_that_only_looks_framed_stays_as_it_is(flyq, topic, address):
     with sync.connect(address) as client, client.producer() as producer:
-        producer.send_many(topic, [UNKNOWN_ID, b"plain", UNKNOWN_ID], partition=0)
-    code, out, err = flyq("consume", topic, *ALL)
-    assert (code, out, err.count("the registry has no schema")) == (
-        0,
-        UNKNOWN_ID + b"\nplain\n" + UNKNOWN_ID + b"\n",
-        1,
-    )
+        producer.send_many(topic, [UNKNOWN_ID, b"plain", (UNKNOWN_ID, UNKNOWN_ID)], partition=0)
+    assert flyq("consume", topic, *ALL) == (0, UNKNOWN_ID + b"\nplain\n" + UNKNOWN_ID + b"\n", "")
+    assert "the registry has no schema" in flyq("consume", topic, *ALL, "--key", "ann").err
     code, out, err = flyq("consume", topic, *ALL, *SCHEMA)
     assert code and not out and "--skip-corrupt" in err
 
