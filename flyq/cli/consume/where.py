@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import logging
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.cli.common.input import argument_bytes
@@ -13,7 +14,7 @@ from flyq.model.index_fields import parse_index_field
 from flyq.schema.framing import schema_id
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from flyq.cli.consume.record_filter import RecordFilter
     from flyq.client.api import Client
@@ -76,6 +77,26 @@ async def _warn_of_schemas(client: Client, where: Where, tps: Sequence[TopicPart
             )
 
 
+class _Notes(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        note(f"flyq: warning: {record.getMessage()}")
+
+
+@contextmanager
+def _printing_warnings() -> Iterator[None]:
+    """Commands discard the client's log, but must say that a lookup may have missed records."""
+    from flyq.client.consumer.lookup import log
+
+    handler, level = _Notes(), log.level
+    log.addHandler(handler)
+    log.setLevel(logging.WARNING)
+    try:
+        yield
+    finally:
+        log.removeHandler(handler)
+        log.setLevel(level)
+
+
 async def write_matches(
     client: Client,
     where: Where,
@@ -97,12 +118,13 @@ async def write_matches(
             isolation_level=where.isolation_level,
         )
         await _warn_of_schemas(client, where, [tp for tp in tps if tp.topic == topic])
-        async for record in found:
-            if not wanted.is_active or await wanted.select(client._require_open_cluster(), [record]):
-                batch.append(record)
-            if len(batch) in (_WRITE_BATCH_RECORDS, writer.remaining):
-                await writer.write(batch)
-                batch = []
-            if writer.remaining == 0:
-                return
+        with _printing_warnings():
+            async for record in found:
+                if not wanted.is_active or await wanted.select(client._require_open_cluster(), [record]):
+                    batch.append(record)
+                if len(batch) in (_WRITE_BATCH_RECORDS, writer.remaining):
+                    await writer.write(batch)
+                    batch = []
+                if writer.remaining == 0:
+                    return
         await writer.write(batch)

@@ -11,7 +11,6 @@ import logging
 from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from functools import partial
 from operator import attrgetter
 
 import msgspec
@@ -36,7 +35,6 @@ from flyq.model.messages.lookup import (
     LookupRequest,
     LookupResponse,
     LookupResult,
-    Undecoded,
     decodes_values,
 )
 from flyq.protocol import apis
@@ -46,7 +44,7 @@ _MAX_SINGLE_REQUESTS = 8
 """The requests in flight to a broker that searches one partition per request. This bounds the responses' memory."""
 _MAX_PAGE_BYTES = 1 << 20
 
-_log = logging.getLogger("flyq.client")
+log = logging.getLogger("flyq.client.lookup")
 
 
 class LookupQuery(msgspec.Struct, frozen=True):
@@ -98,8 +96,8 @@ class _PartitionMatches(Stream):
         self._newest_first = query.newest_first
         self._settings = settings
         self._end = -1
-        self.undecoded: list[Undecoded | None] = []
-        """The reports of the pages that may have missed records. None is that of a broker that decodes nothing."""
+        self.omission = ""
+        """Describes records that the broker has passed without decoding them."""
         self._decodes = decodes_values(query.field)
 
     def accept(self, result: LookupResult, payload: memoryview) -> None:
@@ -107,8 +105,11 @@ class _PartitionMatches(Stream):
         if self._end < 0:
             self._end = result.high_watermark
         self.put(iter(self._records_at([offset for offset in result.offsets if offset < self._end], payload)))
-        if self._decodes and (result.undecoded is None or result.undecoded.records):
-            self.undecoded.append(result.undecoded)
+        if (undecoded := result.undecoded) is None:
+            self.omission = f"in {self.tp}, {TOO_OLD_TO_DECODE}" if self._decodes else ""
+        elif undecoded.records:
+            count = f"at least {undecoded.records} of {self.tp}"
+            self.omission = f"{count} cannot be decoded, such as offset {undecoded.offset}: {undecoded.reason}"
         self.start = result.next
         self.is_complete = result.next == SEARCH_COMPLETE or (not self._newest_first and result.next >= self._end)
 
@@ -141,24 +142,18 @@ async def look_up(
             raise UnknownPartition(f"topic {topic} has partitions 0 to {count - 1}, not {number}")
     settings = ConsumerSettings(max_decompressed_bytes=query.max_decompressed_bytes)
     streams = [_PartitionMatches(TopicPartition(topic, number), query, settings) for number in numbers]
-    fill = partial(_fill, cluster, query)
-    try:
-        async for record in merged(streams, fill, query.limit, newest_first=query.newest_first):
-            yield record
-    finally:
-        _warn_of_undecoded(query.field, streams)
+    has_warned = False
 
+    async def fill(waiting: Sequence[_PartitionMatches]) -> None:
+        nonlocal has_warned
+        await _fill(cluster, query, waiting)
+        # Warn now, because the caller may never reach the end.
+        if not has_warned and (omission := next((it.omission for it in waiting if it.omission), "")):
+            has_warned = True
+            log.warning("the lookup by %s may miss records: %s", query.field, omission)
 
-def _warn_of_undecoded(field: str, streams: Sequence[_PartitionMatches]) -> None:
-    reports = [(stream.tp, report) for stream in streams for report in stream.undecoded if report is not None]
-    if reports:
-        tp, first = reports[0]
-        _log.warning(
-            "the lookup by %s skipped records that could not be decoded (%d in all), such as offset %d of %s: %s",
-            field, sum(report.records for _, report in reports), first.offset, tp, first.reason,
-        )  # fmt: skip
-    if old := next((stream.tp for stream in streams if None in stream.undecoded), None):
-        _log.warning("the lookup by %s may miss records of %s: %s", field, old, TOO_OLD_TO_DECODE)
+    async for record in merged(streams, fill, query.limit, newest_first=query.newest_first):
+        yield record
 
 
 async def _fill(cluster: Cluster, query: LookupQuery, streams: Sequence[_PartitionMatches]) -> None:

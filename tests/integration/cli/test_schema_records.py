@@ -77,12 +77,16 @@ def test_binary_data_that_only_looks_framed_stays_as_it_is(flyq, topic, address)
     assert code and not out and "--skip-corrupt" in err
 
 
-def test_a_search_finds_framed_json(flyq, topic, register):
+def test_a_search_finds_framed_json_and_reports_what_it_cannot_decode(flyq, address, topic, register):
     register("JSON")
     assert flyq("admin", "topics", "alter", topic, "-c", "index.secondary=json:id").code == 0
     flyq("produce", topic, *SCHEMA, '{"id": 42}')
     _, out, err = flyq("consume", topic, "--where", "json.id=42")
     assert (out, err) == (b'{"id":42}\n', "")
+    with sync.connect(address) as client, client.producer() as producer:
+        producer.send(topic, UNKNOWN_ID)
+    _, out, err = flyq("consume", topic, "--where", "json.id=42")
+    assert out == b'{"id":42}\n' and err.count("flyq: warning: the lookup by json:id may miss records") == 1
 
 
 def test_a_command_without_framed_records_imports_no_library(flyq, topic, shell):

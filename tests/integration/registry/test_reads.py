@@ -8,6 +8,7 @@ import aiohttp
 import pytest
 
 import flyq
+from flyq.registry.decoder import RecordDecoder
 from flyq.schema.framing import prefix
 from flyq.testing import FlyqBroker
 from tests.support.registry import Registry, record
@@ -143,7 +144,7 @@ async def test_a_lookup_finds_all_formats_and_reports_the_rest(topic, caplog):
     assert offsets(page) == [0, 2, 3]
     assert page["undecoded"] == [{"partition": 0, "records": 1, "offset": 1, "reason": reason}]
     assert [found.offset async for found in topic.client.lookup(topic.name, "json:order", "21")] == [3, 2, 0]
-    assert f"(1 in all), such as offset 1 of {topic.name}-0: {reason}" in caplog.text
+    assert f"at least 1 of {topic.name}-0 cannot be decoded, such as offset 1: {reason}" in caplog.text
 
 
 async def test_a_lookup_reports_a_partition_without_matches(topic):
@@ -153,3 +154,14 @@ async def test_a_lookup_reports_a_partition_without_matches(topic):
         await producer.send_and_wait(topic.name, prefix(UNKNOWN), partition=2)
     page = await topic.get("lookup", field="json:order", value="21")
     assert [row["partition"] for row in page["undecoded"]] == [2]
+
+
+async def test_an_outage_of_the_registry_is_named(topic, monkeypatch):
+    async def unavailable(*_):
+        return "no leader"
+
+    avro, _, _ = await topic.three_formats()
+    await topic.fill(avro, prefix(UNKNOWN), configs={"index.secondary": "json:order"})
+    monkeypatch.setattr(RecordDecoder, "catch_up", unavailable)
+    for page in (await topic.get(value=":21"), await topic.get("lookup", field="json:order", value="21")):
+        assert offsets(page) == [0] and "no leader" in page["undecoded"][0]["reason"]
