@@ -251,7 +251,7 @@ def test_a_failed_task_of_a_lifespan_replaces_its_child(worker, flyq_broker):
         ("app:show --lifespan=app:setting", "neither a context manager nor a function"),
         ("app:use_session", "'state'; --lifespan supplies it"),
         ("app:show --output-value-codec=json", "--output-value-codec needs a handler of the form"),
-        ("app:send --output-key-codec=txt", "--output-key-codec takes text, json, cbor or"),
+        ("app:send --output-key-codec=txt", "--output-key-codec takes text, json, cbor, schema or"),
     ],
 )
 def test_mistakes_are_refused(worker, arguments, message):
