@@ -92,8 +92,9 @@ async def test_protobuf_with_imports(client, topic, registry, context, generated
     await write(client, topic, ProtobufSerializer(type(message), registry)(message, context))
     ours, theirs = await read(client, topic)
     assert ours == theirs
-    registry.clear_caches()  # so that it fetches the schema and its imports
-    assert ProtobufDeserializer(type(message), schema_registry_client=registry)(ours, context) == message
+    for _ in range(2):  # from the responses to the registrations, and then from a fetch
+        assert ProtobufDeserializer(type(message), schema_registry_client=registry)(ours, context) == message
+        registry.clear_caches()
     assert await read(client, topic, codecs.schema(type(message))) == [message] * 2
     assert (
         await read(client, topic, codecs.schema())
