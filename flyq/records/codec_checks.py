@@ -35,7 +35,7 @@ def has_non_finite(value: Any) -> bool:
 
 
 def _make_field_reader(kind: Any) -> _FieldReader | None:
-    """For a pydantic model, return a function that reads the same values as `_parts`, but in one call.
+    """For a pydantic model, return a function that reads the same values as `parts_of`, but in one call.
 
     The function raises `AttributeError` if a field has no value, as after `model_construct`.
     """
@@ -59,11 +59,11 @@ def _contains_non_finite(value: Any) -> bool:
         try:
             parts = read_fields(value)
         except AttributeError:
-            parts = (_parts(value) or {}).values()
+            parts = (parts_of(value) or {}).values()
     elif isinstance(value, float):
         return not math.isfinite(value)
     else:
-        parts = value if isinstance(value, set | frozenset) else (_parts(value) or {}).values()
+        parts = value if isinstance(value, set | frozenset) else (parts_of(value) or {}).values()
     for part in parts:
         if (kind := type(part)) is float:
             if not math.isfinite(part):
@@ -73,7 +73,7 @@ def _contains_non_finite(value: Any) -> bool:
     return False
 
 
-def _parts(value: Any) -> Mapping[Any, Any] | None:
+def parts_of(value: Any) -> Mapping[Any, Any] | None:
     """The fields or elements of a value by name or index, or None if it has none."""
     if isinstance(value, Mapping):
         return value
@@ -121,7 +121,7 @@ def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], al
 def _is_masked(part: Any) -> bool:
     if hasattr(part, "get_secret_value"):
         return True
-    return any(map(_is_masked, part if isinstance(part, set | frozenset) else (_parts(part) or {}).values()))
+    return any(map(_is_masked, part if isinstance(part, set | frozenset) else (parts_of(part) or {}).values()))
 
 
 def _is_unchanged(value: Any, decoded: Any) -> bool:
@@ -140,7 +140,7 @@ def _is_unchanged(value: Any, decoded: Any) -> bool:
         except AttributeError:
             return False
     elif kind is not list and kind is not tuple:
-        parts, decoded_parts = (value, decoded) if kind is dict else (_parts(value), _parts(decoded))
+        parts, decoded_parts = (value, decoded) if kind is dict else (parts_of(value), parts_of(decoded))
         if parts is None or decoded_parts is None:
             return not value != decoded  # noqa: SIM202 (the operator that `_differences` uses)
         if list(parts) != list(decoded_parts):
@@ -152,7 +152,7 @@ def _is_unchanged(value: Any, decoded: Any) -> bool:
 
 
 def _differences(value: Any, decoded: Any, path: tuple[Any, ...]) -> Iterator[tuple[tuple[Any, ...], Any]]:
-    original_parts, decoded_parts = _parts(value), _parts(decoded)
+    original_parts, decoded_parts = parts_of(value), parts_of(decoded)
     if original_parts is None or decoded_parts is None:
         both_nan = value != value and decoded != decoded
         if value != decoded and not both_nan:

@@ -21,6 +21,7 @@ _AVRO_FORMATS: dict[str, Any] = {
     "base64url": "bytes",
     "date": {"type": "int", "logicalType": "date"},
     "date-time": {"type": "long", "logicalType": "timestamp-micros"},
+    "local-date-time": {"type": "long", "logicalType": "local-timestamp-micros"},
 }
 _BUILT_IN_IMPORTS = ("google/protobuf/", "google/type/", "confluent/")
 _NO_DEFAULT = object()
@@ -75,13 +76,21 @@ def all_imports(file: Any) -> list[Any]:
     return list(found.values())
 
 
-def _json_schema(model: Any) -> dict[str, Any]:
-    if is_pydantic_class(model):
-        from pydantic import TypeAdapter
+def _pydantic_schema(model: Any) -> dict[str, Any]:
+    from pydantic import TypeAdapter
+    from pydantic.json_schema import GenerateJsonSchema
 
-        document = TypeAdapter(model).json_schema(mode="serialization")
-    else:
-        document = msgspec.json.schema(model)
+    class Generator(GenerateJsonSchema):
+        def datetime_schema(self, schema: Any) -> dict[str, Any]:
+            # A "date-time" has a zone, with which such a field could not be read.
+            is_naive = schema.get("tz_constraint") == "naive"
+            return {"type": "string", "format": "local-date-time"} if is_naive else super().datetime_schema(schema)
+
+    return TypeAdapter(model).json_schema(mode="serialization", schema_generator=Generator)
+
+
+def _json_schema(model: Any) -> dict[str, Any]:
+    document = _pydantic_schema(model) if is_pydantic_class(model) else msgspec.json.schema(model)
     for schema in (document, *document.get("$defs", {}).values()):
         if "properties" in schema:
             # No later version can add a property to an open object, because a record may already use its name.

@@ -13,11 +13,14 @@ import msgspec
 from flyq.records.codec_checks import check_round_trip, pydantic_validator
 from flyq.records.dropped_fields import DroppedFields
 from flyq.records.scalars import plain_scalar
+from flyq.schema import unions
 from flyq.schema.definition import SchemaType
 from flyq.schema.derive import is_pydantic_class
 
 Decode = Callable[[bytes], Any]
 Encode = Callable[[Any], bytes]
+EncodeData = Callable[[Any, Any], bytes]
+"""Takes an object and its plain form."""
 
 _MASKED_SECRET = b"**********"
 _LOGICAL_CLASSES = {
@@ -92,24 +95,37 @@ class Models(Plain):
         # An object stays as it is if the schema has a logical type for it, and otherwise gets its JSON form.
         logical = " ".join(str(schema.get("logicalType")) for schema in payloads.types.walk())
         kept = (bytes, *(each for name, each in _LOGICAL_CLASSES.items() if name in logical))
-        encode = partial(payloads.encode, has_tuples=True)
+        decode = self.decoder(kind, payloads, None)
+        encode = _avro_encoder(payloads, decode)
         if self._adapter is None:
-            return _only(self._model, lambda value: encode(_builtins(value, kept, plain_scalar)))
-        return _only(self._model, self._pydantic_encoder(encode, self.decoder(kind, payloads, None), kept))
+            return _only(self._model, lambda value: encode(value, _builtins(value, kept, plain_scalar)))
+        return _only(self._model, self._pydantic_encoder(encode, decode, kept))
 
-    def _pydantic_encoder(self, encode: Encode, decode: Decode, kept: tuple[type, ...]) -> Encode:
+    def _pydantic_encoder(self, encode: EncodeData, decode: Decode, kept: tuple[type, ...]) -> Encode:
         from pydantic_core import to_jsonable_python
 
         dump, dropped_fields = self._adapter.serializer.to_python, DroppedFields(self._adapter)
 
         def encode_model(value: Any) -> bytes:
-            payload = encode(_builtins(dump(value, by_alias=True, round_trip=True), kept, to_jsonable_python))
+            payload = encode(value, _builtins(dump(value, by_alias=True, round_trip=True), kept, to_jsonable_python))
             dropped_fields.check(value)
             if _MASKED_SECRET in payload:
                 check_round_trip(value, payload, decode, ())
             return payload
 
         return encode_model
+
+
+def _avro_encoder(payloads: Any, decode: Decode) -> EncodeData:
+    if not unions.has_choices(payloads.types):
+        return lambda value, data: payloads.encode(data, has_tuples=True)
+
+    def encode(value: Any, data: Any) -> bytes:
+        payload: bytes = payloads.encode(unions.name_branches(value, data, payloads.parsed, payloads.types))
+        unions.check_classes(value, decode(payload))
+        return payload
+
+    return encode
 
 
 def _builtins(value: Any, kept: tuple[type, ...], convert: Callable[[Any], Any]) -> Any:

@@ -102,7 +102,7 @@ def verdict(codec: codecs.Codec[Any], value: Any) -> bytes | str:
 def visit_every_part(value: Any) -> bool:
     if isinstance(value, float):
         return not math.isfinite(value)
-    parts = value if isinstance(value, set | frozenset) else (codec_checks._parts(value) or {}).values()
+    parts = value if isinstance(value, set | frozenset) else (codec_checks.parts_of(value) or {}).values()
     return any(map(visit_every_part, parts))
 
 
@@ -155,7 +155,7 @@ def test_an_ordinary_model_is_not_traversed() -> None:
 
     items = [Item(price=price, at=datetime.now(UTC)) for price in (1.5, None)]
     for model, codec in make_codecs(dict[str, list[Item]]):
-        with patch.object(codec_checks, "_parts", side_effect=AssertionError):
+        with patch.object(codec_checks, "parts_of", side_effect=AssertionError):
             data = codec.encode(value := model(field={"a": items}))
         assert codec.decode(data) == value
 
