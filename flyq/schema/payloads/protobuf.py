@@ -50,6 +50,8 @@ class ProtobufPayloads(Payloads):
         if not isinstance(value, Message):
             if not isinstance(value, dict):
                 raise TypeError(f"expected an object with the message's fields, not {type(value).__name__}")
+            if not self.types:
+                raise ValueError("the schema has no message")
             empty = self._class_of(self.types[self._dict_path])()
             value = json_format.ParseDict(value, empty, descriptor_pool=self.file.pool)
         if (indexes := self._indexes.get(value.DESCRIPTOR.full_name)) is None:

@@ -164,3 +164,9 @@ def test_json_is_validated_only_when_it_is_written():
         payloads.from_json({"id": "x"})
     with pytest.raises(SchemaMismatch):
         payloads.to_json(PREFIX + b"[" * 100_000)
+
+
+def test_a_protobuf_file_without_a_message_cannot_write_a_dict():
+    payloads = load(Definition(SchemaType.PROTOBUF, 'syntax = "proto3"; enum Color { RED = 0; }'))
+    with pytest.raises(SchemaMismatch, match="the schema has no message"):
+        payloads.from_json({})
