@@ -89,7 +89,7 @@ class Models(Plain):
 
     def encoder(self, kind: SchemaType, payloads: Any) -> Encode:
         if kind is SchemaType.JSON:
-            return lambda value: payloads.validated(self._to_json(value))
+            return self._json_encoder(payloads)
         if kind is SchemaType.PROTOBUF:
             return lambda value: payloads.encode(msgspec.json.decode(self._to_json(value)))
         # An object stays as it is if the schema has a logical type for it, and otherwise gets its JSON form.
@@ -100,6 +100,18 @@ class Models(Plain):
         if self._adapter is None:
             return _only(self._model, lambda value: encode(value, _builtins(value, kept, plain_scalar)))
         return _only(self._model, self._pydantic_encoder(encode, decode, kept))
+
+    def _json_encoder(self, payloads: Any) -> Encode:
+        # msgspec accepts only unions whose types it can tell apart.
+        is_ambiguous = self._adapter is not None and unions.has_untagged_union(self._adapter.core_schema)
+
+        def encode(value: Any) -> bytes:
+            payload: bytes = payloads.validated(self._to_json(value))
+            if is_ambiguous:
+                unions.check_classes(value, self._from_json(payload))
+            return payload
+
+        return encode
 
     def _pydantic_encoder(self, encode: EncodeData, decode: Decode, kept: tuple[type, ...]) -> Encode:
         from pydantic_core import to_jsonable_python

@@ -1,4 +1,4 @@
-"""Keeps the class of a model's value in an Avro union. fastavro alone writes the first branch that the data fits."""
+"""Keeps the class of a model's value in a union. fastavro and pydantic choose the first branch that the data fits."""
 
 from __future__ import annotations
 
@@ -20,6 +20,13 @@ _BRANCH_BY_CLASS = {int: "long", str: "string", dict: "map"}
 def has_choices(types: AvroTypes) -> bool:
     """Whether a union has several branches besides null."""
     return any(sum(branch != "null" for branch in schema.get("branches", ())) > 1 for schema in types.walk())
+
+
+def has_untagged_union(core_schema: Any) -> bool:
+    """Whether a pydantic model has a union without a discriminator, apart from `X | None`."""
+    if isinstance(core_schema, Mapping):
+        return core_schema.get("type") == "union" or any(map(has_untagged_union, core_schema.values()))
+    return isinstance(core_schema, list | tuple) and any(map(has_untagged_union, core_schema))
 
 
 def name_branches(value: Any, data: Any, schema: Any, types: AvroTypes) -> Any:
@@ -73,7 +80,7 @@ def _written_fields(value: Any) -> Mapping[Any, Any]:
 
 def check_classes(value: Any, decoded: Any, path: str = "value") -> None:
     """Raise `ValueError` if a part of `value` is read as another model, or becomes a date or a time."""
-    if (_is_model(value) or _is_model(decoded) or isinstance(decoded, date)) and not isinstance(value, type(decoded)):
+    if (_is_model(decoded) or isinstance(decoded, date)) and not isinstance(value, type(decoded)):
         raise ValueError(
             f"{path} is {type(value).__name__}, but would be read as {type(decoded).__name__}; "
             "make the union's types differ, for example by a Literal field in each class"

@@ -1,4 +1,4 @@
-"""A model's values keep their classes in Avro."""
+"""A model's values keep their classes."""
 
 from __future__ import annotations
 
@@ -79,3 +79,21 @@ def test_a_value_is_read_as_it_was_written(value: Any) -> None:
 def test_a_value_that_would_be_read_as_another_class_is_refused() -> None:
     with pytest.raises(ValueError, match=r"value\.part is Closed, but would be read as Opened"):
         round_trip(holding(Opened | Closed, Closed(id=1)))
+
+
+def test_json_also_refuses_a_value_that_would_be_read_as_another_class() -> None:
+    model = create_model("Holder", parts=(list[Opened | Closed], ...))
+    own: Any = own_schema(model, "json", None)
+    as_json = codecs.json(model)
+    encode = Models(model, as_json.encode, as_json.decode).encoder(SchemaType.JSON, own.payloads)
+    assert encode(model(parts=[Opened(id=1)])) == b'{"parts":[{"id":1}]}'
+    with pytest.raises(ValueError, match=r"value\.parts\.1 is Closed, but would be read as Opened"):
+        encode(model(parts=[Opened(id=1), Closed(id=1)]))
+
+
+def test_a_model_in_an_untyped_field_may_become_a_dict() -> None:
+    model = create_model("Holder", id=(int | str, ...), details=(Any, ...))
+    own: Any = own_schema(model, "json", None)
+    as_json = codecs.json(model)
+    encode = Models(model, as_json.encode, as_json.decode).encoder(SchemaType.JSON, own.payloads)
+    assert encode(model(id=1, details=Opened(id=2))) == b'{"id":1,"details":{"id":2}}'
