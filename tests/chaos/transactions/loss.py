@@ -9,8 +9,8 @@ import flyq
 from flyq.model.errors import TransactionAborted
 from tests.chaos.context import RECOVERY_SECONDS
 
-_TIMEOUT_MS = 900_000
-"""So long that only the recovery can abort the transaction."""
+_TIMEOUT_MS = 600_000
+"""So long that only the recovery can abort the transaction, but within every limit in `BROKER_CHOICES`."""
 
 
 class _Abort(Exception):
