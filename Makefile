@@ -2,7 +2,8 @@
 #   make demo             send the standard library through three brokers, kill leaders, compare every file
 #   make test             the fast tests                                         TIERS="slow heavy" ARGS="-k words"
 #   make test-changed     only the test files that a change can reach            TIERS="fast slow" ARGS=--list
-#   make test-all         every test and check, as before a release              PART=ci, 1, 2 or 3
+#   make test-all         every test and check                                   PART=ci, 1, 2 or 3
+#   make release-check    CI, all releases' data, upgrades, simulations, chaos   SEED= FLYQ_TEST_PRIVILEGED=1
 #   make test-arm         test on aarch64 under QEMU; installing it needs root   FLYQ_TEST_PRIVILEGED=1
 #   make lint             ruff, mypy and the import contracts
 #   make docs             build the manual in build/manual; any warning fails
@@ -77,7 +78,7 @@ unexport PYTHONDONTWRITEBYTECODE
 FIND_PYTHON = for p in $(or $(PYTHON),python3.11 python3.12 python3.13 python3.14 python3.15 python3 python); do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-changed test-all test-pure lint docs release kafka-compat sim sim-mutants guard-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
+.PHONY: demo test test-changed test-all release-check test-pure lint docs release kafka-compat sim sim-mutants guard-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions bench-aged failover soak clean
 .PHONY: compiled-wheel newest-wheel test-debian test-oauth test-arm kafka-environments install-optimized install-accelerator install-packages
 .DELETE_ON_ERROR:
 
@@ -94,6 +95,9 @@ test-changed: $(VENV)/.installed-test
 test-all: $(VENV)/.installed-fuzz
 	@$(MAKE) --silent $(VENV)/.installed-docs
 	$(PY) -m tests.runners.run_all $(PART)
+
+release-check:
+	@$(MAKE) --no-print-directory test-all PART=release
 
 # Jobs of test-all.
 compiled-wheel: $(VENV)/.installed-test

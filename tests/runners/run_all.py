@@ -1,4 +1,4 @@
-"""`make test-all`: run the jobs of each part, and print their results and times. Later jobs run even if one fails."""
+"""`make test-all` and `make release-check`: run jobs, and print their results and times, even if one fails."""
 
 import os
 import shlex
@@ -12,6 +12,8 @@ from xml.etree import ElementTree
 from tests.support.plugins.tiers import PARTS
 
 REPORTS = Path("build/reports")
+RELEASE = "release"
+_RELEASE_CHAOS = "ARGS=--with tiered broker-settings undone-setting --without one-replica"
 
 
 class Job(NamedTuple):
@@ -22,7 +24,7 @@ class Job(NamedTuple):
     options: str | None = ""
 
 
-def plan(variables):
+def plan(variables, *, for_release=False):
     """Return the jobs of each part, given the environment variables, which include those passed to `make`."""
     uses_wheel = variables.get("COMPILED") != "0" and variables.get("FLYQ_NO_EXTENSIONS", "") in ("", "0")
     installs_newest = variables.get("FLYQ_TEST_PRIVILEGED") == "1" and not variables.get("PYTHON")
@@ -52,8 +54,19 @@ def plan(variables):
         2: [*[Job("fast-on-wheel", ["test", *on_wheel])] * uses_wheel, Job("debian", ["test-debian", "PYTHON="])],
         3: [Job("identity-providers", ["test-oauth"], None)],
     }
-    return {"ci": ci} | {
+    parts = {"ci": ci} | {
         str(part): tier("heavy", f"heavy-{part}", options=f"--part={part}") + further_jobs[part] for part in PARTS
+    }
+    if not for_release:
+        return parts
+    build = on_wheel if uses_wheel else on_source
+    return {
+        RELEASE: [
+            *ci,
+            Job("releases", ["test", "TIERS=heavy", *build], "tests/compat"),
+            Job("simulations", ["sim", *build], None),
+            Job("chaos", ["chaos", "MINUTES=10", _RELEASE_CHAOS, *build], None),
+        ]
     }
 
 
@@ -87,7 +100,7 @@ def _counts(report):
 
 
 def main(names):
-    parts = plan(os.environ)
+    parts = plan(os.environ, for_release=names == [RELEASE])
     if unknown := [name for name in names if name not in parts]:
         sys.exit(f"unknown PART {unknown[0]!r}; choose from {', '.join(parts)}")
     if os.environ.get("ARGS") or "TIERS" in os.environ:

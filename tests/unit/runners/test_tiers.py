@@ -91,3 +91,17 @@ def test_a_failed_job_fails_the_run_after_the_others(tmp_path, monkeypatch, caps
     assert run_all.main(["1"]) == 0
     with pytest.raises(SystemExit, match="unknown PART '4'"):
         run_all.main(["4"])
+
+
+def test_the_release_check_adds_the_campaigns_on_the_wheel_to_ci(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(run_all.os, "environ", {})
+    commands = []
+    monkeypatch.setattr(run_all.subprocess, "call", lambda command: commands.append(command) or int("sim" in command))
+    assert run_all.main(["ci"]) == 0
+    ci, commands[:] = list(commands), []
+    assert run_all.main(["release"]) == 1
+    assert commands[: len(ci)] == ci
+    further = commands[len(ci) :]
+    assert [command[2] for command in further] == ["test", "sim", "chaos"]
+    assert all("COMPILED=1" in command for command in further)
