@@ -62,7 +62,7 @@ function onHealth(response) {
 const decoded = (part) => { try { return decodeURIComponent(part); } catch { return part; } };
 
 function parseLocation() {
-  const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
+  const [path, query] = location.hash.replace(/^#\/?/, "").split(/\?(.*)/);
   return [path.split("/").filter(Boolean).map(decoded), new URLSearchParams(query)];
 }
 

@@ -10,7 +10,15 @@ const PREVIEW_BYTES = 400;
 const START_MODES = { newest: "Newest first", start: "From the start", offset: "From an offset", time: "From a time", index: "By index" };
 
 const field = (title, input, kind = "") => h("label", { class: kind }, title, input);
-const options = (entries, value) => entries.map(([key, title]) => h("option", { value: key, selected: String(key) === String(value) }, title));
+
+/** Create a choice of `[key, title]`. A link's `value` that is not among them is selected too, but disabled. */
+function choice(entries, value) {
+  const options = entries.map(([key, title]) => h("option", { value: key, selected: String(key) === value }, title));
+  const isMissing = value !== "" && !options.some((option) => option.value === value);
+  return h("select", {}, options, isMissing && h("option", { value, selected: true, disabled: true }, value));
+}
+
+const missing = (select, noun) => select.selectedOptions[0]?.disabled && `This topic has no ${noun} ${select.value}.`;
 
 /** Parse the time of a link. One without a zone would mean something else to each reader, so it is NaN. */
 const parseInstant = (text) => (/(Z|[+-]\d\d:\d\d)$/.test(text) ? Date.parse(text) : NaN);
@@ -23,15 +31,16 @@ export class QueryForm {
     const partitions = info.partitions.map((item) => item.partition);
     this.topic = topic;
     this.partitionCount = partitions.length;
-    this.show = h("select", {}, options(Object.entries(START_MODES).filter(([name]) => name !== "index" || indexes.length), given("show", query.has("from") ? "offset" : "newest")));
-    this.partition = h("select", {}, options([["", "All"], ...partitions.map((item) => [item, item])], given("partition")));
+    const kind = given("show", query.has("from") ? "offset" : query.has("time") ? "time" : "newest");
+    this.show = choice(Object.entries(START_MODES).filter(([name]) => name !== "index" || indexes.length || query.has("field")), kind);
+    this.partition = choice([["", "All"], ...partitions.map((item) => [item, item])], given("partition"));
     this.offset = h("input", { type: "number", min: 0, step: 1, value: given("from", "0") });
     // The instant is kept apart from the field, because a local time repeats when the clocks go back.
     this.instant = query.has("time") ? parseInstant(given("time")) : Math.floor(Date.now() / 1000 - 600) * 1000;
     this.time = h("input", { type: "datetime-local", step: 1, value: this.instant >= 0 ? formatTime(this.instant, { full: true }) : "" });
     this.initialTime = this.time.value;
     this.uncommitted = h("input", { type: "checkbox", checked: query.has("uncommitted") });
-    this.index = h("select", {}, options(indexes.map((item) => [item, item]), given("field")));
+    this.index = choice(indexes.map((item) => [item, item]), given("field"));
     this.found = h("input", { value: given("is"), placeholder: "value or prefix*" });
     this.key = h("input", { value: given("key"), placeholder: "any" });
     this.header = h("input", { value: given("header"), placeholder: "name=value" });
@@ -53,6 +62,8 @@ export class QueryForm {
 
   /** The reason why the form cannot be searched, or null. */
   get problem() {
+    const absent = missing(this.show, "view") || missing(this.partition, "partition") || (this.kind === "index" && missing(this.index, "index"));
+    if (absent) return absent;
     if (this.kind === "time" && !(this.startMs >= 0)) return "Enter a complete date and time, from 1970 on.";
     const texts = this.kind === "index" ? [this.found] : [this.key, this.header, this.value];
     return texts.some((input) => input.value.includes("\u2026 (cut; ")) ? "This text was cut for display. Open the record to copy all of it." : null;

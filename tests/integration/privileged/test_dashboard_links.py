@@ -49,6 +49,7 @@ async def test_links_searches_and_the_keyboard(tmp_path):
         home = f"http://{broker.address}/ui/#/"
         for check in (check_time_zones, check_filters, check_record_panel, check_binary_keys, check_problems):
             await check(browser, home)
+        await check_edited_links(browser, home)
         await check_open_transaction(browser, home, client)
         assert browser.page_errors == []
 
@@ -82,6 +83,17 @@ async def check_time_zones(browser, home):
     assert "Time in Europe/Berlin" in await browser.text()
     assert await browser.evaluate(OFFSETS) == "0:1,0:2"
     await visit(browser, f"{home}messages/orders?show=time&time=2025-10-26T02:30", "Enter a complete date and time")
+
+
+async def check_edited_links(browser, home):
+    """A link never shows the result of another search than the one that it names."""
+    for query, text in (
+        ("value=minute?", "No matching records"),
+        ("time=2025-10-26T01:31:00Z", "1 record (end of results)"),
+        ("partition=9", "This topic has no partition 9."),
+        ("show=index&field=json:gone&is=1", "This topic has no index json:gone."),
+    ):
+        await visit(browser, f"{home}messages/orders?{query}", text)
 
 
 async def check_filters(browser, home):
