@@ -57,6 +57,7 @@ async def test_subjects_and_decoded_records(tmp_path):
         await check_subjects(browser, home, tmp_path)
         await write(client, first, await register(broker.address, "dead-key", [NAME]))
         await check_records(browser, home, tmp_path)
+        await check_topic_follows_changes(browser, home, client, broker.address)
         assert await browser.evaluate("document.querySelectorAll('main img').length") == 0
         assert [error for error in browser.page_errors if "status of 404" not in error] == []
 
@@ -85,7 +86,17 @@ async def check_subjects(browser, home, tmp_path):
     ]
     (tmp_path / "difference.png").write_bytes(await browser.screenshot())
     await visit(browser, f"{home}schemas/orders-value?version=9", "Version 9 not found")
+    await visit(browser, f"{home}schemas/orders-value?version=", "Version 2 has the ID")
     await visit(browser, f"{home}schemas/orders", "This subject has no versions")
+
+
+async def check_topic_follows_changes(browser, home, client, address):
+    await visit(browser, f"{home}topics/orders", "All settings have their defaults")
+    await browser.evaluate("document.querySelector('details').open = true")
+    await register(address, "orders-key", [ID])
+    await client.admin.alter_configs("orders", {"retention.ms": 3_600_000})
+    await shows(browser, "orders-key", ".subjects")
+    await shows(browser, "3600000", "details")
 
 
 async def check_records(browser, home, tmp_path):

@@ -61,7 +61,7 @@ export default function subject(page) {
     setChildren(page.sub, row && `${plural(versions.length, "version")} · compatibility ${row.compatibility}`);
     if (offered === versions.join()) return;
     offered = versions.join();
-    const selected = page.query.get("version") ?? (version.value || String(versions[0] ?? ""));
+    const selected = page.query.get("version") || version.value || String(versions[0] ?? "");
     form.hidden = !selected;
     if (!selected) { setChildren(content, notice(`This subject has no versions${hidden.size ? ", or you may not see them" : ""}.`)); return; }
     const isFirst = !version.value;

@@ -15,7 +15,7 @@ const INDEX_GRACE_MS = 10_000;
 /** The number of partitions that always fits into one response. */
 const PARTITIONS_PER_RESPONSE = 450;
 
-const GROUPS_REFRESH_MS = 5000;
+const REFRESH_MS = 5000;
 
 const MAX_SEGMENTS = 100;
 const SEGMENTS = [
@@ -60,49 +60,65 @@ async function details(page, node, entry) {
   }
 }
 
+/** Fill `node` with `load`, now and at intervals. After a failure, it looks old and follows the error. */
+function polled(page, node, load) {
+  const failure = h("div");
+  let loading = false;
+  async function refresh() {
+    if (loading || document.hidden) return;
+    loading = true;
+    const error = await load().then(() => null, (reason) => reason);
+    node.classList.toggle("outdated", Boolean(error));
+    setChildren(failure, error && errorNotice(error));
+    loading = false;
+  }
+  const timer = setInterval(refresh, REFRESH_MS);
+  page.cleanups.push(() => clearInterval(timer));
+  refresh();
+  return h("div", {}, failure, node);
+}
+
 /** The topic's groups. They are polled, because the list can span pages and costs a fetch per partition. */
 function groupsOf(page, path) {
   const table = new Table({ label: "Groups", key: (row) => row.path, columns: GROUP_COLUMNS, empty: `No group ${hidden.has("group") ? "that you may see " : ""}consumes this topic.` });
-  const failure = h("div");
-  let loading = false;
-  async function load() {
-    if (loading || document.hidden) return;
-    loading = true;
-    try {
-      const rows = [];
-      let after = "";
-      do {
-        const response = await get(`${path}/groups?after=${after}`);
-        rows.push(...response.groups);
-        after = response.next_page; // already percent-encoded
-      } while (after);
-      table.set(rows);
-      table.node.classList.remove("stale");
-      setChildren(failure);
-    } catch (error) {
-      table.node.classList.add("stale");
-      setChildren(failure, errorNotice(error));
-    }
-    loading = false;
-  }
-  const timer = setInterval(load, GROUPS_REFRESH_MS);
-  page.cleanups.push(() => { clearInterval(timer); table.close(); });
-  load();
-  return h("div", {}, failure, table.node);
+  page.cleanups.push(() => table.close());
+  return polled(page, table.node, async () => {
+    const rows = [];
+    let after = "";
+    do {
+      const response = await get(`${path}/groups?after=${after}`);
+      rows.push(...response.groups);
+      after = response.next_page; // already percent-encoded
+    } while (after);
+    table.set(rows);
+  });
 }
 
 /** The topic's subjects. The section is absent if there are none. */
 function subjectsOf(page, name) {
   const table = new Table({ label: "Subjects", key: (row) => row.subject, columns: SUBJECT_COLUMNS });
-  const node = h("div", { class: "subjects" });
+  const node = h("div", { class: "subjects", hidden: true }, h("h2", {}, "Schemas"), table.node);
   page.cleanups.push(() => table.close());
-  page.run(async () => {
-    const { subjects } = await page.load(() => get(`/v1/subjects?prefix=${encodeURIComponent(`${name}-`)}`));
+  return polled(page, node, async () => {
+    const { subjects } = await get(`/v1/subjects?prefix=${encodeURIComponent(`${name}-`)}`);
     // A subject can also be named after the topic and a record's qualified name.
     table.set(subjects.filter(({ subject }) => topicOf(subject) === name || (!topicOf(subject) && !subject.includes("-", name.length + 1))));
-    if (table.rows.length) node.append(h("h2", {}, "Schemas"), table.node);
+    node.hidden = !table.rows.length;
   });
-  return node;
+}
+
+function settingsOf(page, path) {
+  const [changed, all] = [h("div"), h("div")];
+  const node = h("div", { hidden: true }, changed, h("details", {}, h("summary", {}, "All settings"), all));
+  return polled(page, node, async () => {
+    const { configs, readable_configs: readable } = await get(path);
+    const entries = Object.entries(configs);
+    const overridden = entries.filter(([, entry]) => entry.origin !== "default");
+    const line = ([key, entry]) => [h("code", {}, key), [entry.value || "–", key in readable && ` (${readable[key]})`, entry.origin !== "default" && h("span", { class: "quiet" }, ` · ${entry.origin}`)]];
+    setChildren(changed, overridden.length ? definitionList(overridden.map(line)) : h("p", { class: "quiet" }, "All settings have their defaults."));
+    setChildren(all, definitionList(entries.map(line)));
+    node.hidden = false;
+  });
 }
 
 /** Show the last stable offset too, while a transaction holds back consumers. */
@@ -147,10 +163,9 @@ export default async function topic(page) {
       { title: "State", of: (row) => !page.isStale && row.problems, draw: orUnknown(problemSummary) },
     ],
   });
-  const settings = h("div");
   page.onStatusChange = () => table.draw();
   page.cleanups.push(() => { clearTimeout(debounceTimer); table.close(); });
-  page.node.append(table.node, h("h2", {}, "Groups"), groupsOf(page, path), subjectsOf(page, name), h("h2", {}, "Settings"), settings);
+  page.node.append(table.node);
   const sum = (field) => [...logs.values()].reduce((total, log) => total + field(log), 0);
   // Request leader details only from the first visible partition on, because there may be thousands.
   function follow(visibleRows) {
@@ -169,13 +184,11 @@ export default async function topic(page) {
       },
     });
   }
-  const { configs, readable_configs: readable, partitions } = await page.load(() => get(path));
+  const { partitions } = await page.load(() => get(path));
+  if (page.isClosed) return;
   rows.push(...partitions.map((entry) => ({ topic: name, followers: [], problems: null, high_watermark: -1, ...entry })));
   table.set(rows);
   const linked = page.query.get("open")?.split(",") ?? [];
   for (const { partition } of rows) if (linked.includes(String(partition))) toggle(partition);
-  const entries = Object.entries(configs);
-  const overridden = entries.filter(([, entry]) => entry.origin !== "default");
-  const line = ([key, entry]) => [h("code", {}, key), [entry.value || "–", key in readable && ` (${readable[key]})`, entry.origin !== "default" && h("span", { class: "quiet" }, ` · ${entry.origin}`)]];
-  setChildren(settings, overridden.length ? definitionList(overridden.map(line)) : h("p", { class: "quiet" }, "All settings have their defaults."), h("details", {}, h("summary", {}, "All settings"), definitionList(entries.map(line))));
+  page.node.append(h("h2", {}, "Groups"), groupsOf(page, path), subjectsOf(page, name), h("h2", {}, "Settings"), settingsOf(page, path));
 }
