@@ -157,7 +157,7 @@ class RestGroups:
         listings = [listing for listing in page.groups if listing.group != DEAD_LETTER_GROUP]
         fields = await self._own_lag_fields(request, listings) if listings else []
         rows = [_summary(listing) | lag for listing, lag in zip(listings, fields, strict=True)]
-        left_out = sum(row["partitions"] for row in rows if row["lag"] is None)
+        left_out = sum(row["partitions"] for row in rows if _is_unjudged(row))
         rows = sorted((it for it in rows if it["lag"]), key=lambda it: (-(it["lag_seconds"] or 0) // 60, -it["lag"]))
         return LaggingGroups(rows, left_out, {}, (), {})
 
@@ -356,6 +356,13 @@ def _own_fields(listing: o.GroupListing, total: LagTotal | None) -> dict[str, An
         "trend": [],
         **total.queue_fields(),
     }
+
+
+def _is_unjudged(row: dict[str, Any]) -> bool:
+    """Whether a group could be late without the caller's own measurement showing it."""
+    if row["lag"] is None:
+        return True
+    return row["lag"] > 0 and (row["lag_seconds"] is None or "queue" in row)
 
 
 def _summary(listing: o.GroupListing) -> dict[str, Any]:

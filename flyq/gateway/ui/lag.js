@@ -13,14 +13,20 @@ export const lagSeconds = (row) => (row.jobs?.scheduled ? row.unscheduled_lag_se
 /** A stable queue can have failing or hung jobs, so the state of its jobs takes precedence. */
 export const stateOf = (row) => (row.state === "stable" && ["retrying", "running"].find((name) => jobCount(row, name))) || row.state;
 
-const timeLag = (row) => (row.lag > (row.jobs?.scheduled ?? 0) && lagSeconds(row) !== null ? duration(lagSeconds(row) * 1000) : "–");
+const recordLag = (row) => (row.lag === null ? "unknown" : `${row.unknown_partitions ? "≥ " : ""}${count(row.lag)}`);
+
+/** A dash means that nothing is waiting. */
+function timeLag(row) {
+  if (row.lag !== null && row.lag <= (row.jobs?.scheduled ?? 0)) return "–";
+  return row.lag === null || lagSeconds(row) === null ? "unknown" : duration(lagSeconds(row) * 1000);
+}
 
 export const GROUP_COLUMNS = [
   { title: "Group", wraps: true, of: (row) => row.group, draw: (name, row) => h("a", { href: `#/groups/${row.path.slice("/v1/groups/".length)}`, title: name }, name), by: (row) => row.group },
   { title: "State", kind: "phase", of: (row) => [stateOf(row), row.members], draw: ([name, members]) => groupState(name, members), by: stateOf },
   { title: "Members", numeric: true, hideIfNarrow: true, of: (row) => count(row.members), by: (row) => row.members },
   { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
-  { title: "Lag", numeric: true, of: (row) => (row.unknown_partitions && row.lag !== null ? `≥ ${count(row.lag)}` : count(row.lag)), by: (row) => row.lag ?? -1 },
+  { title: "Lag", numeric: true, of: recordLag, by: (row) => row.lag ?? -1 },
   { title: "Time lag", numeric: true, of: (row) => [timeLag(row), row.late], draw: ([text, late]) => (late ? state("warn", text, "Far behind") : text), by: (row) => lagSeconds(row) ?? -1 },
 ];
 

@@ -17,6 +17,8 @@ SUPPORT = [
     Acl("User:support", Operation.READ, ResourceKind.TOPIC, "shop.", prefix=True),
     Acl("User:support", Operation.DESCRIBE, ResourceKind.GROUP, "shop-", prefix=True),
 ]
+# Without permission to read, the age of a group's next record is unknown.
+VIEWER = [Acl("User:viewer", Operation.DESCRIBE, kind, "*") for kind in (ResourceKind.TOPIC, ResourceKind.GROUP)]
 NO_CLUSTER = "because you may not describe the cluster"
 SUPPORT_PAGES = {
     "brokers": NO_CLUSTER,
@@ -53,6 +55,7 @@ async def test_logins_and_restricted_users(tmp_path):
                 await client.admin.reset_group_offsets(group, {TopicPartition(topic, 0): 0})
             home = f"https://127.0.0.1:{secure.port}/ui/#/"
             await check_monitor(browser, home, await secure.user("monitor", MONITOR), tmp_path)
+            await check_viewer(browser, await secure.user("viewer", VIEWER))
             await secure.user("support", SUPPORT)
             await check_support(browser, home, await client.admin.create_token("support"), tmp_path)
     finally:
@@ -76,6 +79,16 @@ async def check_monitor(browser, home, login, tmp_path):
     # This is all that a logout in another tab does.
     await browser.evaluate("fetch('/logout', { method: 'POST', referrerPolicy: 'same-origin' }).then(() => {})")
     await shows(browser, "Log in", "form")
+
+
+async def check_viewer(browser, login):
+    await log_in(browser, "viewer", login.password)
+    await shows(browser, "salaries")
+    assert (
+        await browser.evaluate("document.querySelector('h1').innerText") == "No problems found, but some lag is unknown"
+    )
+    assert await browser.evaluate("document.querySelector('tbody tr').cells[5].innerText") == "unknown"
+    await browser.evaluate("document.querySelector('.session button').click()")
 
 
 async def check_support(browser, home, token, tmp_path):

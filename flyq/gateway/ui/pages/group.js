@@ -28,7 +28,7 @@ export default function group(page) {
       PARTITION_COLUMN,
       { title: "Committed", numeric: true, of: (row) => (row.offset === undefined ? "nothing" : count(row.offset)) },
       { title: "Lag", numeric: true, of: (row) => (row.lag === null ? "unknown" : count(row.lag)), by: (row) => row.lag ?? -1 },
-      { title: "Time lag", numeric: true, of: (row) => (row.lag ? duration(row.lag_seconds === null ? null : row.lag_seconds * 1000) : "–"), by: (row) => row.lag_seconds ?? -1 },
+      { title: "Time lag", numeric: true, of: (row) => (row.lag === 0 ? "–" : row.lag_seconds === null ? "unknown" : duration(row.lag_seconds * 1000)), by: (row) => row.lag_seconds ?? -1 },
       RETENTION_COLUMN,
       { title: "Last commit", hideIfNarrow: true, of: (row) => (row.offset === undefined ? "never" : formatTime(row.time_ms)) },
       { title: "Member", wraps: true, hideIfNarrow: true, of: (row) => owners.get(`${row.topic_id}:${row.partition}`) ?? "unassigned" },

@@ -25,6 +25,7 @@ function verdict(health, noticeCount) {
   if (!health) return ["off", "Health unknown"];
   const problems = problemCount(health.counts);
   if (problems) return ["bad", `${plural(problems, "problem needs", "problems need")} attention`];
+  if (health.offsets_left_out) return ["off", "No problems found, but some lag is unknown"];
   if (hidden.size) return ["off", "No problems in what you may see"];
   return ["", noticeCount ? `The cluster is healthy, with ${plural(noticeCount, "notice")}` : "Everything is healthy"];
 }
@@ -47,7 +48,8 @@ class LaggingGroups {
     this.node.hidden = false;
     this.table.setPartial(Boolean(leftOut || counts["broker-unreachable"] || counts.leaderless));
     this.table.set(lagging);
-    setChildren(this.unmeasured, leftOut ? `The lag of ${plural(leftOut, "committed offset")} is not measured; groups in use come first.` : "");
+    const reason = hidden.has("cluster") ? "fully measured with your permissions" : "measured; groups in use come first";
+    setChildren(this.unmeasured, leftOut ? `The lag of ${plural(leftOut, "committed offset")} is not ${reason}.` : "");
   }
 }
 
