@@ -21,6 +21,11 @@ from tests.support.commands import ROOT
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 TOOLS = ("dev", "docs", "fuzz")
 EXTRAS = [line for extra, lines in PROJECT["optional-dependencies"].items() if extra not in TOOLS for line in lines]
+SCHEMAS = {
+    "a.avsc": '{"type": "record", "name": "A", "fields": [{"name": "id", "type": "int"}]}',
+    "a.proto": 'syntax = "proto3"; import "google/type/date.proto"; message A { int64 id = 1; }',
+    "a.json": '{"required": ["id"]}',
+}
 
 pytestmark = [
     pytest.mark.privileged,
@@ -97,4 +102,13 @@ async def check_schema(version: Version, directory: Path) -> None:
             await producer.send_and_wait("orders", b'{"id": 1}')
             with pytest.raises(RejectedByValidator, match="required"):
                 await producer.send_and_wait("orders", b"{}")
+        for name, text in SCHEMAS.items():
+            (directory / name).write_text(text)
+            await client.admin.create_topics([name])
+            for arguments in (
+                ("admin", "schemas", "register", f"{name}-value", directory / name),
+                ("produce", name, "--value-codec", "schema", '{"id": 1}'),
+            ):
+                await version.run("flyq", *arguments, "-b", node.address)
+            assert await version.run("flyq", "consume", name, "-o", "start", "-e", "-b", node.address) == '{"id":1}\n'
         await cluster.stop()
