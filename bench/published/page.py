@@ -102,7 +102,7 @@ def headlines(results: Results) -> str:
     compiled = compare(results, plan.MANY_PRODUCERS).text
     plain = compare(results, plan.MANY_PRODUCERS_ON_PLAIN_INSTALL).text
     build = (
-        f"The measured build is `FLYQ_COMPILE=1 pip install '.[fast]'`, on {_python(results)}.\n"
+        f"The measured build is `FLYQ_COMPILE=1 pip install .`, on {_python(results)}.\n"
         f"Without `FLYQ_COMPILE=1`, the row of 100 producers on one broker is {plain} instead of {compiled}."
     )
     return f"{brokers}\n\n{clients}\n\n{build}"
