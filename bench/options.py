@@ -34,7 +34,3 @@ class Options(NamedTuple):
     """`python` for the rows of the system `base`."""
     environment: tuple[tuple[str, str], ...] = ()
     """Further environment variables of FlyQ's brokers."""
-    round_trip: float = 0
-    """The seconds that are added to each round trip between FlyQ's brokers."""
-    proxied: bool = False
-    """FlyQ's brokers reach each other through proxies even without a `round_trip`; see `FlyqCluster.inbound`."""

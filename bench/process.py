@@ -27,11 +27,6 @@ def cpu_seconds(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns on Linux
 
 
-def bytes_read(pid: int) -> int:
-    """Return the bytes that a process has got from `read` and its variants, including those from the page cache."""
-    return int(Path(f"/proc/{pid}/io").read_text().partition("rchar:")[2].split()[0])
-
-
 class CompilerClock:
     """The CPU time of the just-in-time compiler threads of JVMs. It stays 0 for other kinds of process."""
 

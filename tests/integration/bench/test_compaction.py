@@ -18,7 +18,3 @@ def run(module: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 def test_every_row_of_flyq_gives_a_sample() -> None:
     assert run("bench.compaction", "--smoke", "--no-references", "/flyq/").stderr.count("/flyq/confluent ") == 6
-
-
-def test_a_pass_without_a_broker() -> None:
-    assert "1000 records in" in run("bench.compaction.offline", "--keys", "1000", "--format", "kafka").stdout

@@ -1,4 +1,4 @@
-"""The benchmarks' disks, core placement and fixed rates, and the comparison of two versions. No test checks a speed."""
+"""The benchmarks' disks and core placement. No test checks a speed."""
 
 import os
 import shutil
@@ -8,9 +8,6 @@ import sys
 import pytest
 
 from bench import disks
-from bench.fleet import versions
-from bench.fleet.clients import NATIVE
-from bench.headline.plan import Row, Setup
 from bench.machine import describe_machine
 from bench.options import Options
 from bench.process import one_core_each
@@ -40,12 +37,10 @@ def test_a_slow_disk_delays_flushes_and_keeps_their_errors(tmp_path, monkeypatch
     assert "Bad file descriptor" in done.stderr
 
 
-def test_a_file_system_is_mounted_only_with_permission(tmp_path, monkeypatch, capsys):
+def test_a_file_system_is_mounted_only_with_permission(tmp_path, monkeypatch):
     monkeypatch.delenv("FLYQ_TEST_PRIVILEGED", raising=False)
     with pytest.raises(Unavailable, match="FLYQ_TEST_PRIVILEGED=1"), disks.on_disk(disks.XFS, Options(tmp_path)):
         pass
-    assert versions.main([sys.executable, "--rows", "1n-fsync-12p/produce-1", "1n-fsync-12p-xfs/produce-1"]) == 2
-    assert capsys.readouterr().out == ""
 
 
 @pytest.mark.privileged
@@ -71,16 +66,3 @@ def test_brokers_and_clients_get_different_cores_during_a_run():
             assert os.sched_getaffinity(broker.pid) == {max(cores)}
             assert os.sched_getaffinity(client.pid) == {min(cores)}
         assert os.sched_getaffinity(broker.pid) == os.sched_getaffinity(0) == cores
-
-
-@pytest.mark.heavy
-@pytest.mark.parametrize("action", ["produce-2-200", "commit-2-200", "quiet-100"])
-async def test_both_versions_report_response_times_at_a_fixed_rate(tmp_path, action):
-    options = Options(tmp_path, runs=1, seconds=0.05, smoke=True)
-    base, head = await versions.measure(Row(Setup(1, "fsync", 2), action, "flyq", NATIVE), options, options)
-    assert [line[1] for line in versions.table_rows(action, base, head)] == ["p50", "p99", "broker_cpu", "memory"]
-
-
-def test_the_ratio_compares_consecutive_runs():
-    base, head = ([{"rate": rate} for rate in rates] for rates in ((100, 200, 400), (300, 220, 480)))
-    assert versions.table_rows("row", base, head) == [("row", "rate", "200", "300", "/s", "1.20", "1.10 - 3.00")]

@@ -10,7 +10,6 @@ from unittest.mock import patch
 
 import pytest
 
-from bench.dashboard import kill_a_leader
 from flyq import TopicPartition
 from flyq.cli.root import run
 from flyq.model.messages.core import ApiVersionsRequest
@@ -27,6 +26,18 @@ from tests.support.transactions.raw_producer import RawProducer, call
 cluster, browser = dashboard.cluster, dashboard.browser
 
 pytestmark = pytest.mark.privileged
+
+
+async def kill_a_leader(browser: Browser, cluster: ProcessCluster) -> None:
+    """Kill the leader of `orders`, and wait until another broker's dashboard reports it."""
+    leader = await cluster.leader("orders")
+    other = next(node for node in cluster.nodes.values() if node.node_id != leader.node_id)
+    await browser.open("about:blank")
+    await browser.open(f"http://{other.address}/ui/#/")
+    await browser.until("document.querySelector('main')?.innerText.includes('Everything is healthy')")
+    await leader.kill()
+    await browser.until(f"document.querySelector('.reasons')?.innerText.includes('broker {leader.node_id}')")
+
 
 PAGES = {
     "": "Everything is healthy",

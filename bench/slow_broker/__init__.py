@@ -1,1 +1,0 @@
-"""Write latency while one of three brokers is slow."""
