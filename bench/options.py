@@ -30,7 +30,5 @@ class Options(NamedTuple):
     """A source tree whose FlyQ the brokers run instead."""
     program: tuple[str, ...] = ("-m", "flyq")
     """The interpreter's arguments that run the `flyq` command."""
-    base_python: str = ""
-    """`python` for the rows of the system `base`."""
     environment: tuple[tuple[str, str], ...] = ()
     """Further environment variables of FlyQ's brokers."""
