@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import msgspec
 
 from flyq.host.children.helper import Helper
-from flyq.model.errors import BrokerBusy, BrokerShuttingDown, InvalidSchema, error_from_code
+from flyq.model.errors import BrokerBusy, BrokerShuttingDown, InvalidSchema, UsageError, error_from_code
 from flyq.model.limits import KIB, MIB
 from flyq.registry import jobs
 from flyq.registry.jobs import Compare, Outcome, Parse
@@ -63,6 +63,8 @@ class SchemaChecker:
         digest = hashlib.sha256(request).digest()
         response = self._cache.get(digest) or await self._submit(digest, request)
         outcome = msgspec.msgpack.decode(response, type=Outcome)
+        if outcome.error == UsageError.code:  # a client would take it for its own installation
+            raise UsageError(f"on the broker, {outcome.text}")
         if outcome.error:
             raise error_from_code(outcome.error, outcome.text)
         self._remember(digest, response)

@@ -4,9 +4,10 @@ import json
 import os
 import signal
 
+import msgspec
 import pytest
 
-from flyq.model.errors import InvalidSchema
+from flyq.model.errors import InvalidSchema, UsageError
 from flyq.registry import jobs
 from flyq.registry.checker import SchemaChecker
 from flyq.schema.definition import Compatibility, Definition, SchemaType
@@ -41,3 +42,12 @@ async def test_a_schema_is_not_blamed_for_a_process_that_died_earlier(checker):
     os.kill(checker._helper._process.pid, signal.SIGKILL)
     checker._helper._process.wait()
     assert (await checker.parse(wide("B"))).identity != first.identity
+
+
+async def test_a_missing_library_is_said_to_be_the_brokers(checker, monkeypatch):
+    async def submit(*_):
+        return msgspec.msgpack.encode(jobs.Outcome(error=UsageError.code, text="install the extra"))
+
+    monkeypatch.setattr(checker, "_submit", submit)
+    with pytest.raises(UsageError, match="on the broker, install the extra"):
+        await checker.parse(wide("A"))
