@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -12,9 +13,9 @@ from flyq.model.messages.registry import LATEST, Alteration, AlterSchemasRequest
 from flyq.registry import records as r
 from flyq.registry.errors import Code
 from flyq.registry.queries import require_version, require_versions
-from flyq.registry.records import Config, DeletedSubject, Key, Mode, ModeValue, Record, Version
+from flyq.registry.records import Config, DeletedId, DeletedSubject, Key, Mode, ModeValue, Record, Version
 from flyq.registry.restoring import RestoredSchema, restore
-from flyq.registry.state import MAX_ENTRIES, MAX_TOTAL_SIZE, RegistryState
+from flyq.registry.state import MAX_DELETED_IDS, MAX_ENTRIES, MAX_TOTAL_SIZE, RegistryState
 from flyq.registry.submission import check_subject, decode_body
 from flyq.schema.definition import Compatibility
 
@@ -140,7 +141,7 @@ def _delete_subject(state: RegistryState, subject: str, *, permanent: bool) -> C
         record = Record(Key(r.DELETE_SUBJECT, subject), DeletedSubject(subject, versions[-1].version))
         return Change([record], [version.version for version in live])
     records = [Record(version.key, None) for version in reversed(versions)] + _without_settings(state, subject)
-    return Change(records, [version.version for version in versions])
+    return Change(_remembering_ids(state, versions) + records, [version.version for version in versions])
 
 
 def _delete_version(state: RegistryState, subject: str, number: int, *, permanent: bool) -> Change:
@@ -152,9 +153,20 @@ def _delete_version(state: RegistryState, subject: str, number: int, *, permanen
         raise Code.VERSION_DELETED.error(f"{label} was soft deleted. Set permanent=true to delete permanently")
     _check_unreferenced(state.referrers(subject, version.version), subject, permanent=permanent)
     records = [Record(version.key, None if permanent else replace(version, deleted=True))]
+    if permanent:
+        records = _remembering_ids(state, [version]) + records
     if permanent and len(state.subjects[subject]) == 1:
         records += _without_settings(state, subject)
     return Change(records, version.version)
+
+
+def _remembering_ids(state: RegistryState, versions: list[Version]) -> list[Record]:
+    """Record the ids that end with these versions, so that no import or restore gives them to another schema."""
+    keys = {version.key for version in versions}
+    ending = {it.id: it for it in versions if all(use.key in keys for use in state.uses(it.id))}
+    deleted = [DeletedId(it.id, it.identity, it.guid()) for it in ending.values()]
+    forgotten = islice(state.deleted_ids, max(0, len(state.deleted_ids) + len(deleted) - MAX_DELETED_IDS))
+    return [Record(key, None) for key in forgotten] + [Record(it.key, it) for it in deleted]
 
 
 def _check_unreferenced(referrers: list[Version], subject: str, *, permanent: bool) -> None:

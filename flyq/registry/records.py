@@ -1,6 +1,6 @@
 """The records of `_schemas`, in the format of Confluent's registry. Keys and values are JSON.
 
-FlyQ adds a `Claim`, whose key type other registries ignore, and a header with each schema's identity.
+FlyQ adds `Claim` and `DeletedId`, whose key type other registries ignore, and a header with each schema's identity.
 """
 
 from __future__ import annotations
@@ -141,6 +141,26 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 CLAIM_KEY = Key(NOOP, "flyq")
+_DELETED_ID_PREFIX = "flyq-deleted-"
+
+
+class DeletedId(msgspec.Struct, frozen=True, gc=False):
+    """Digests of a permanently deleted schema. Records and clients may still have its id."""
+
+    id: int
+    identity: str
+    guid: str
+
+    @property
+    def key(self) -> Key:
+        """The key of its record."""
+        return Key(NOOP, f"{_DELETED_ID_PREFIX}{self.id}")
+
+    def stood_for(self, version: Version) -> bool:
+        """Return whether a version is known to have the deleted schema."""
+        if self.identity and version.identity:
+            return self.identity == version.identity
+        return self.guid == version.guid()
 
 
 class Record(NamedTuple):
@@ -165,8 +185,8 @@ _VALUE_DECODERS: dict[str, msgspec.json.Decoder[Any]] = {
     MODE: msgspec.json.Decoder(ModeValue),
     DELETE_SUBJECT: msgspec.json.Decoder(DeletedSubject),
     CLEAR_SUBJECT: msgspec.json.Decoder(DeletedSubject),
-    NOOP: msgspec.json.Decoder(Claim),
 }
+_CLAIM_DECODER, _DELETED_ID_DECODER = msgspec.json.Decoder(Claim), msgspec.json.Decoder(DeletedId)
 
 
 def decode_batches(data: Buffer, start: int = 0) -> list[Record]:
@@ -192,12 +212,19 @@ def stored_records(data: Buffer) -> Iterator[StoredRecord]:
                 yield from slices.records()
 
 
+def _value_decoder(key: Key) -> msgspec.json.Decoder[Any] | None:
+    if key == CLAIM_KEY:
+        return _CLAIM_DECODER
+    if key.keytype == NOOP and (key.subject or "").startswith(_DELETED_ID_PREFIX):
+        return _DELETED_ID_DECODER
+    return _VALUE_DECODERS.get(key.keytype)
+
+
 def _decode(record: StoredRecord) -> Record:
     key = _decode_key(record.key or b"")
-    is_unknown = key.keytype not in _VALUE_DECODERS or (key.keytype == NOOP and key != CLAIM_KEY)
-    if is_unknown or (key.subject or "").startswith(CONTEXT_PREFIX):
+    if (decoder := _value_decoder(key)) is None or (key.subject or "").startswith(CONTEXT_PREFIX):
         return _IGNORED
-    value = _VALUE_DECODERS[key.keytype].decode(record.value) if record.value else None
+    value = decoder.decode(record.value) if record.value else None
     if isinstance(value, Version):
         identity = dict(record.headers or ()).get(_IDENTITY_HEADER) or b""
         value = replace(value, identity=bytes(identity).decode())

@@ -8,6 +8,7 @@ from flyq.model.errors import InvalidSchema
 from flyq.registry.changes import Change, check_room, check_writable
 from flyq.registry.checker import SchemaChecker
 from flyq.registry.errors import Code
+from flyq.registry.jobs import Outcome
 from flyq.registry.queries import version_fields
 from flyq.registry.records import Mode, Record, Version
 from flyq.registry.state import RegistryState
@@ -24,8 +25,14 @@ class Registrar:
 
     async def _parsed(self, *, is_new: bool) -> Version:
         """Return the schema in the form in which it would be stored."""
-        parsed = await self._checker.parse(self._state.resolve(*self._given.content), is_new=is_new)
+        parsed = await self._parse(self._given, is_new=is_new)
         return replace(self._given, schema=parsed.text, identity=parsed.identity)
+
+    async def _parse(self, version: Version, *, is_new: bool) -> Outcome:
+        definition = self._state.resolve(*version.content)
+        if is_new:
+            self._state.check_unambiguous(version.references or ())
+        return await self._checker.parse(definition, is_new=is_new)
 
     async def _validated(self) -> Version:
         """Apply the rules for new schemas, unless the subject's latest version, from another registry, breaks them."""
@@ -34,7 +41,7 @@ class Registrar:
         except InvalidSchema as refusal:
             for latest in self._state.versions(self._subject)[-1:]:
                 try:
-                    await self._checker.parse(self._state.resolve(*latest.content), is_new=True)
+                    await self._parse(latest, is_new=True)
                 except InvalidSchema:
                     return await self._parsed(is_new=False)
             raise refusal
@@ -133,6 +140,10 @@ class Registrar:
         if self._state.version(new.subject, new.version) is not None:
             raise Code.NOT_PERMITTED.error(f"Subject {new.subject} already has version {new.version}")
         if not (uses := self._state.uses(new.id)):
+            if self._state.deleted_another(new):
+                raise Code.NOT_PERMITTED.error(
+                    f"id {new.id} stood for another schema, which was permanently deleted, and records may still use it"
+                )
             return new
         if await self.find(uses[:1]) is None:
             raise Code.NOT_PERMITTED.error(f"Overwrite new schema with id {new.id} is not permitted.")

@@ -27,6 +27,16 @@ def differing_ids(backup: RegistryState, current: RegistryState) -> set[int]:
     return {schema_id for schema_id in backup.ids() if not _is_same(backup, current, schema_id)}
 
 
+def reused_ids(backup: RegistryState, current: RegistryState) -> set[int]:
+    """Return the ids that one registry has permanently deleted, and that stand for another schema in the other."""
+    return {
+        schema_id
+        for one, other in ((backup, current), (current, backup))
+        for schema_id in one.ids()
+        if other.deleted_another(one.uses(schema_id)[0])
+    }
+
+
 def _is_same(backup: RegistryState, current: RegistryState, schema_id: int) -> bool:
     if not (uses := current.uses(schema_id)):
         return False
@@ -70,6 +80,8 @@ def restore(state: RegistryState, restored: RestoredSchema) -> list[Record]:
         if state.definition(version.id) != state.resolve(*version.content):
             raise Code.NOT_PERMITTED.error(f"id {version.id} has just been given to another schema")
         return []
+    if state.deleted_another(restored.version):
+        raise Code.NOT_PERMITTED.error(f"id {version.id} stood for another schema, which was permanently deleted")
     if state.version(version.subject, version.version) is not None:
         version = replace(version, version=max(state.subjects[version.subject]) + 1)
     return [Record(version.key, version)]

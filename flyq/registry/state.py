@@ -10,12 +10,13 @@ from msgspec.structs import replace
 from flyq.model.errors import InvalidSchema
 from flyq.model.limits import MAX_SCHEMA_IMPORTS, MIB
 from flyq.registry import records as r
-from flyq.registry.records import Claim, Config, Key, Mode, Record, Version
+from flyq.registry.records import Claim, Config, DeletedId, Key, Mode, Record, Version
 from flyq.schema.definition import Compatibility, Definition, Reference, SchemaType
 
 MAX_ENTRIES = 100_000
 MAX_TOTAL_SIZE = 256 * MIB
 """The limits on all versions and settings together, which every broker keeps in memory."""
+MAX_DELETED_IDS = 100_000
 MAX_REFERENCE_DEPTH = 100
 DEFAULT_CONFIG = Config(Compatibility.BACKWARD)
 
@@ -51,6 +52,7 @@ class RegistryState:
         claim: The latest claim, if any.
         is_claimed: Whether FlyQ writes the topic: its last record is a claim that does not release it.
         next_id: Above every id that the topic has mentioned.
+        deleted_ids: The ids whose last version was permanently deleted, oldest first.
         stored_keys: The other encodings in which the topic has a key.
         identities: The versions' identities that this process has computed.
         size: The total length of all versions' schemas.
@@ -63,6 +65,7 @@ class RegistryState:
         self.claim: Claim | None = None
         self.is_claimed = False
         self.next_id = 1
+        self.deleted_ids: dict[Key, DeletedId] = {}
         self.stored_keys: dict[Key, set[bytes]] = {}
         self.identities: dict[Key, str] = {}
         self.version_count = self.size = 0
@@ -72,6 +75,7 @@ class RegistryState:
     def fullness(self) -> float:
         """The share of the limits that is used."""
         entries = self.version_count + len(self.configs) + len(self.modes) + len(self.stored_keys)
+        entries += max(0, len(self.deleted_ids) - MAX_DELETED_IDS)  # only another writer can exceed that
         return max(entries / MAX_ENTRIES, self.size / MAX_TOTAL_SIZE)
 
     def apply(self, records: Iterable[Record]) -> None:
@@ -92,6 +96,9 @@ class RegistryState:
             _set(self.modes, key.subject, value and value.mode)
         elif isinstance(value, Claim):
             self.claim, self.next_id = value, max(self.next_id, value.next_id)
+        elif key.keytype == r.NOOP:
+            self.deleted_ids.pop(key, None)
+            _set(self.deleted_ids, key, value)
         elif value is not None and key.keytype == r.DELETE_SUBJECT:
             for version in self.versions(value.subject):
                 if version.version <= value.version:
@@ -149,6 +156,11 @@ class RegistryState:
         """
         return self._by_id.get(schema_id)
 
+    def deleted_another(self, version: Version) -> bool:
+        """Return whether the id of a version stood for another schema, which was permanently deleted."""
+        deleted = self.deleted_ids.get(DeletedId(version.id, "", "").key)
+        return deleted is not None and not deleted.stood_for(version)
+
     def with_guid(self, guid: str) -> list[Version]:
         """Like `uses`, for a GUID."""
         return self._by_guid.get(guid)
@@ -202,6 +214,23 @@ class RegistryState:
             imports[reference.name] = target.schema
             if len(imports) > MAX_SCHEMA_IMPORTS:
                 raise InvalidSchema(f"a schema can refer to at most {MAX_SCHEMA_IMPORTS} others, directly or not")
+
+    def check_unambiguous(self, references: Iterable[Reference]) -> None:
+        """Raise `InvalidSchema` if a name refers to two schemas, directly or not. Clients differ in which they take."""
+        first: dict[str, Version] = {}
+        seen: set[Reference] = set()
+        waiting = list(references)
+        while waiting:
+            reference = waiting.pop()
+            if reference in seen or (target := self.version(reference.subject, reference.version)) is None:
+                continue
+            seen.add(reference)
+            if (other := first.setdefault(reference.name, target)).schema != target.schema:
+                raise InvalidSchema(
+                    f"{reference.name!r} refers to both version {other.version} of {other.subject!r} and version "
+                    f"{target.version} of {target.subject!r}; make the schema and its references use the same one"
+                )
+            waiting += target.references or ()
 
     # -- settings -----------------------------------------------------------------------------------------
 

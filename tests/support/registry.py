@@ -64,3 +64,7 @@ class Registry:
 
     async def set_owner(self, owner: str) -> None:
         assert await self.ok("PUT", "/owner", {"owner": owner}) == await self.get("/owner") == {"owner": owner}
+
+    async def delete_permanently(self, subject: str) -> None:
+        await self.ok("DELETE", f"/subjects/{subject}")
+        await self.ok("DELETE", f"/subjects/{subject}?permanent=true")

@@ -229,3 +229,29 @@ def test_confluents_serializers(broker, kind):
         with SchemaRegistryClient({"url": broker.registry_url}) as client:
             assert deserializer(client)(data, context) == value
             assert client.get_versions(f"confluent-{kind}-value") == [1]
+
+
+async def test_a_name_refers_to_one_schema(registry):
+    """Clients differ in which of two they take, so the check of compatibility would hold only for some."""
+    await registry.ok("PUT", "/config/money", {"compatibility": "NONE"})
+    await registry.register("money", record("units", "cents", name="Money"))
+    await registry.register("money", record("cents", "units", name="Money"))
+    await registry.register("line", referring("money", "Money"))
+
+    def invoice(money_version):
+        fields = [{"name": "line", "type": "Outer"}, {"name": "total", "type": "Money"}]
+        references = referring("line", "Outer")["references"] + referring("money", "Money", money_version)["references"]
+        return {"schema": json.dumps({"type": "record", "name": "Invoice", "fields": fields}), "references": references}
+
+    await registry.register("invoice", invoice(1))
+    for path in ("/subjects/invoice/versions", "/compatibility/subjects/invoice/versions"):
+        assert await registry.error("POST", path, invoice(2), "'Money' refers to both version") == 42201
+
+
+async def test_a_deleted_id_is_imported_only_with_its_schema(registry):
+    deleted = await registry.register("reimported", record("reimported"))
+    await registry.delete_permanently("reimported")
+    await registry.ok("PUT", "/mode/reimported", {"mode": "IMPORT"})
+    other = record("other") | {"id": deleted}
+    assert await registry.error("POST", "/subjects/reimported/versions", other, "permanently deleted") == 42205
+    assert await registry.register("reimported", record("reimported") | {"id": deleted}) == deleted

@@ -117,6 +117,17 @@ async def test_records_whose_id_means_another_schema_are_not_restored(source, ta
     assert len((await contents(target))[2]) == 1
 
 
+@pytest.mark.parametrize("deleted_in", ["source", "target"])
+async def test_the_id_of_a_deleted_schema_gets_no_other_meaning(source, target, location, deleted_in):
+    await target.admin.create_topics(["other"])
+    assert await send(source, record("a")) == await send(target, record("b"), "other")
+    client, subject = (source, "orders-value") if deleted_in == "source" else (target, "other-value")
+    await Registry(client.address).delete_permanently(subject)
+    await source.admin.create_backup(location)
+    with pytest.raises(RegistryRefused, match="orders need schema 1, but this cluster has given that id"):
+        await target.admin.restore_backup(location, ["orders"])
+
+
 async def test_replacing_all_topics_keeps_later_schemas(source, location):
     registry = Registry(source.address)
     deleted = await send(source, record("a", "b"))

@@ -23,7 +23,7 @@ from flyq.model.names import SCHEMAS_TOPIC
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
 from flyq.registry.records import decode_batches, stored_records
-from flyq.registry.restoring import RestoredSchema, differing_ids, with_references
+from flyq.registry.restoring import RestoredSchema, differing_ids, reused_ids, with_references
 from flyq.registry.state import RegistryState
 from flyq.schema import framing
 
@@ -62,15 +62,17 @@ async def plan_schemas(remote: Remote, directory: BackupDirectory, manifest: Man
     existing = _topic_in(await remote.metadata())
     current = RegistryState() if existing is None else await _read_cluster(remote, existing)
     backup = await asyncio.to_thread(_read_backup, directory, manifest.partitions[SCHEMAS_TOPIC][0])
-    if not (differing := await asyncio.to_thread(differing_ids, backup, current)):
+    differing = await asyncio.to_thread(differing_ids, backup, current)
+    reused = await asyncio.to_thread(reused_ids, backup, current)
+    if not differing and not reused:
         return
     needed: dict[int, RestoredSchema] = {}
     for topic in plan.pending:
         used: set[int] = set()
         for partition in topic.partitions:
-            used |= await _used_ids(directory, partition, backup)
+            used |= await _used_ids(directory, partition, backup, differing | reused)
         schemas = {it.version.id: it for it in with_references(backup, used & differing) if it.version.id in differing}
-        if wrong := sorted(schema_id for schema_id in schemas if current.uses(schema_id)):
+        if wrong := sorted(it for it in {*schemas, *used} if it in reused or current.uses(it)):
             raise RegistryRefused(
                 f"the records of {topic.new.name} need schema {wrong[0]}, but this cluster has given that id to "
                 f"another schema; nothing was restored; if no record or producer uses this cluster's schemas, first "
@@ -114,16 +116,18 @@ def _read_backup(directory: BackupDirectory, partition: PartitionBackup) -> Regi
     return state
 
 
-async def _used_ids(directory: BackupDirectory, partition: PartitionBackup, backup: RegistryState) -> set[int]:
-    """Read a partition's files, one chunk per step, so that the restore can be interrupted."""
+async def _used_ids(
+    directory: BackupDirectory, partition: PartitionBackup, backup: RegistryState, wanted: set[int]
+) -> set[int]:
+    """Return the `wanted` ids that a partition uses. It reads one chunk per step, so that it can be interrupted."""
     chunks, used = directory.read_files(partition.files), set[int]()
     while chunk := await asyncio.to_thread(partial(next, chunks, None)):
-        used |= await asyncio.to_thread(_ids_in, chunk.data, partition.start_offset, backup)
+        used |= wanted & await asyncio.to_thread(_ids_in, chunk.data, partition.start_offset, backup)
     return used
 
 
 def _ids_in(data: Buffer, start: int, backup: RegistryState) -> set[int]:
-    """Return the ids of the backup's schemas that the records from offset `start` on name."""
+    """Return the ids that the records from offset `start` on name."""
     ids: set[int | None] = set()
     prefixes: set[bytes] = set()
     for record in stored_records(data):
@@ -133,4 +137,4 @@ def _ids_in(data: Buffer, start: int, backup: RegistryState) -> set[int]:
                 prefixes.update(framing.header_prefix(record.headers, field) for field in ("key", "value"))
     guids = {str(uuid.UUID(bytes=bytes(prefix[1 : framing.GUID_PREFIX_SIZE]))) for prefix in prefixes if prefix}
     ids.update(version.id for guid in guids for version in backup.with_guid(guid))
-    return {schema_id for schema_id in ids if schema_id is not None and backup.uses(schema_id)}
+    return {schema_id for schema_id in ids if schema_id is not None}
