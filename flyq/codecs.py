@@ -174,6 +174,7 @@ class SchemaCodec(Generic[T]):
         self._objects, self._own, self._subject, self._register = objects, own, subject, register
         self._registry, self._ssl = registry, ssl
         self._caches: list[Any] = []  # that of `registry`, once a client has created it
+        self._outbox_topics: dict[str, Any] = {"key": {}, "value": {}}
 
 
 @overload

@@ -77,8 +77,8 @@ class SchemaWriter:
         self._encode: Encode | None = None
         if self._own is not None:
             self._encode = codec._objects.encoder(self._own.definition.type, self._own.payloads)
-        self.topics: dict[str, tuple[bytes, Encode]] = {}
-        """The prefix and encoder of each prepared topic."""
+        self.topics: dict[str, tuple[bytes, Encode]] = codec._outbox_topics[field] if access is None else {}
+        """The prefix and encoder of each prepared topic. An outbox has a writer for each record, so they share this."""
 
     @property
     def last_failure(self) -> str:
