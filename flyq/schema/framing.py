@@ -11,6 +11,7 @@ from collections.abc import Iterable
 PREFIX_SIZE = 5
 GUID_PREFIX_SIZE = 17
 MAX_SCHEMA_ID = 2**31 - 1
+HEADER_NAMES = frozenset({"__key_schema_id", "__value_schema_id"})
 
 
 def schema_id(data: bytes | None) -> int | None:

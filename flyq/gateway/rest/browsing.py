@@ -14,11 +14,12 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_LOOKUP_VALUE, MIB
 from flyq.records.decoding.ranges import open_range
-from flyq.records.decoding.slices import full_bytes
+from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import BatchHeader, check_batch, iter_headers
 from flyq.records.json_form import json_bytes
 from flyq.records.message import StoredRecord
 from flyq.records.text_search import contains, field_equals, has_header, is_literal
+from flyq.schema.framing import HEADER_NAMES
 
 PAGE_BYTES = 4 * MIB
 """The size limit of a page's JSON. The last record may take the page over the limit."""
@@ -76,9 +77,8 @@ class Filter(NamedTuple):
 
     @property
     def required_bytes(self) -> list[bytes]:
-        """Strings that every matching record contains as it is stored."""
-        stored = (self.header_values,) if self.decodes else (self.keys, self.values, self.header_values)
-        certain = [each[0] for each in stored if len(each) == 1]
+        """Strings that every record contains for which `matches` is true."""
+        certain = [each[0] for each in (self.keys, self.values, self.header_values) if len(each) == 1]
         return [each for each in (*certain, _bytes(self.header)) if each and is_literal(each)]
 
     def matches(self, record: StoredRecord) -> bool:
@@ -166,7 +166,6 @@ def fill_page(data: Buffer, page: Page, request: PageRequest, end: int, cutoff: 
     records, next_offset, size = list(page.records), page.next, page.size
     backwards, direction, decoded = request.backwards, request.direction, 0
     is_filtered, required = request.filter.is_set, request.filter.required_bytes
-    search = request.decoding if request.filter.decodes else None
     undecoded, reason, schema_work = list(page.undecoded), page.reason, 0
 
     def ending_at(offset: int) -> tuple[Page, int]:
@@ -175,7 +174,9 @@ def fill_page(data: Buffer, page: Page, request: PageRequest, end: int, cutoff: 
     for position, header in _checked_batches(data, backwards):
         batch = memoryview(data)[position : position + header.size]
         offsets = range(end, next_offset) if backwards else range(next_offset, end)
-        with open_range(batch, header, offsets, backwards=backwards, containing=required) as (found, batch_size):
+        search = request.decoding if request.filter.decodes and _may_be_framed(batch, header) else None
+        containing = required if search is None else ()
+        with open_range(batch, header, offsets, backwards=backwards, containing=containing) as (found, batch_size):
             decoded += batch_size
             for record in filter(request.filter.matches, found) if is_filtered and search is None else found:
                 if search is not None:
@@ -201,6 +202,21 @@ def fill_page(data: Buffer, page: Page, request: PageRequest, end: int, cutoff: 
         if decoded >= DECODED_BYTES:
             break
     return ending_at(next_offset)
+
+
+def _may_be_framed(batch: Buffer, header: BatchHeader) -> bool:
+    """Return whether any record may have a schema. This costs much less than a search of each record."""
+    if not header.record_count:
+        return False
+    with open_slices(batch, header) as slices:
+        for _, columns, _ in slices:
+            # A schema's id begins with a zero byte, so such a field sorts first.
+            lowest = (min(filter(None, fields or ()), default=b"") for fields in (columns.keys, columns.values))
+            if any(field.startswith(b"\0") for field in lowest):
+                return True
+            if any(name in HEADER_NAMES for headers in filter(None, columns.headers or ()) for name, _ in headers):
+                return True
+    return False
 
 
 def _checked_batches(data: Buffer, backwards: bool) -> Iterator[tuple[int, BatchHeader]]:

@@ -163,6 +163,20 @@ async def test_a_response_is_bounded_over_all_partitions(server: Any, monkeypatc
     ]
 
 
+@pytest.mark.parametrize("codec", [0, 2])
+def test_a_search_decodes_only_batches_with_a_framed_record(codec: int) -> None:
+    asked = []
+
+    class Decoding:
+        def field(self, record: StoredRecord, name: str) -> None:
+            asked.append(record.value)
+
+    request = PageRequest(9, MIB, Filter.of({"value": "needle"}, decodes=True), decoding=Decoding())
+    for values in ([b"a", None, b""], [b"b", None, b"\0\0\0\0\1"]):
+        fill_page(encode_batch([1] * 3, None, values, codec=codec), Page([], 0, 0), request, 3)
+    assert asked == values
+
+
 def test_a_filter_sees_all_of_a_large_value() -> None:
     data = encode_batch([1], None, [bytes(3 * MIB - 3) + b"needle"], codec=2)
     (found,) = fill_page(data, Page([], 0, 0), PageRequest(1, 10, Filter(values=(b"needle",))), 1)[0].records
