@@ -141,6 +141,13 @@ class RecordCodecs:
         return {f"decoded_{field}": msgspec.Raw(data) for field, data in found.items() if data is not None}
 
 
+def is_key(wanted: bytes, stored: bytes | None, decoded: bytes | None) -> bool:
+    """A key with a schema matches by its bytes, by its JSON, or by its text if it is a string."""
+    if decoded is not None and decoded.startswith(b'"') and msgspec.json.decode(decoded).encode() == wanted:
+        return True
+    return wanted in (stored, decoded)
+
+
 def codec_options(*, falls_back: bool) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Add the two options, and pass them to the command as one `codecs` argument."""
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from flyq.cli.common.input import argument_bytes, parse_header
-from flyq.cli.common.record_codecs import RecordCodecs
+from flyq.cli.common.record_codecs import RecordCodecs, is_key
 from flyq.client.records import ConsumerRecord
 
 if TYPE_CHECKING:
@@ -16,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class RecordFilter:
-    """A key with a schema matches by its bytes, by its JSON, or by its text if it is a string."""
+    """Selects records by their key, which may have a schema, and by their headers."""
 
     def __init__(self, key: str | None, headers: Sequence[str], codecs: RecordCodecs) -> None:
         self._key = None if key is None else argument_bytes(key)
@@ -35,16 +33,10 @@ class RecordFilter:
         if not self._keys.finds_ids(records):
             return [record for record in records if record.key == self._key]
         await self._keys.prepare(cluster, records)
-        return list(filter(self._has_key, records))
+        return [record for record in records if is_key(self._key, record.key, self._keys.json(record, "key"))]
 
     def _has_headers(self, record: ConsumerRecord) -> bool:
         return all(
             any(name == wanted and (value is None or found == value) for name, found in record.headers)
             for wanted, value in self._headers
         )
-
-    def _has_key(self, record: ConsumerRecord) -> bool:
-        decoded = self._keys.json(record, "key")
-        if decoded is not None and decoded.startswith(b'"') and msgspec.json.decode(decoded).encode() == self._key:
-            return True
-        return self._key in (record.key, decoded)

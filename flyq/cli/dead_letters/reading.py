@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.output import note
+from flyq.cli.common.record_codecs import RecordCodecs
 from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.dead_letters.letter import Letter
 from flyq.cli.dead_letters.plan import PartitionPlan
@@ -42,9 +43,19 @@ async def stored_state(client: Client, tps: Sequence[TopicPartition]) -> dict[To
 
 
 async def scan(
-    client: Client, topic: str, select: Callable[[Letter], bool], *, for_replay: bool = False
+    client: Client,
+    topic: str,
+    select: Callable[[Letter], bool],
+    *,
+    for_replay: bool = False,
+    decodes_keys: bool = False,
 ) -> list[PartitionPlan]:
-    """Call `select` for each waiting letter, by partition and offset, and return plans with the selected ones."""
+    """Call `select` for each waiting letter, by partition and offset, and return plans with the selected ones.
+
+    With `decodes_keys`, an outage of the schema registry raises `UndecodableRecord`.
+    """
+    keys = RecordCodecs({}, ("key",) if decodes_keys else ())
+    keys.warns_of_unknown_ids = True  # such a key might be the wanted one
     tps = await find_partitions(client, [topic], None, regex=False)
     stored, plans = await stored_state(client, tps), []
     async with _reader(client) as consumer:
@@ -56,6 +67,9 @@ async def scan(
                 if not plan.add(record.offset, record.timestamp):
                     continue
                 letter = Letter.of(record)
+                if decodes_keys:
+                    await keys.prepare(client._require_open_cluster(), [record])
+                    letter = letter._replace(decoded_key=keys.json(record, "key"))
                 if selected := select(letter):
                     plan.selected.append(record.offset)
                 if for_replay:

@@ -46,7 +46,7 @@ class LetterSummary(Struct, gc=False):
 
     @classmethod
     def of(cls, letter: Letter, selected: bool) -> LetterSummary:
-        record, failure = letter
+        record, failure = letter.record, letter.failure
         fields = record.key, record.value, *(value for _, value in record.headers)
         return cls(
             record.partition,

@@ -66,6 +66,10 @@ def test_keys_with_a_schema_are_written_and_found(flyq, topic, register):
     assert flyq("produce", topic, "--key-codec", "schema", "-K", ":", "ann:1", "42:2").code == 0
     assert flyq("consume", topic, *ALL, "--key", "ann").out == b"1\n"
     assert flyq("tail", topic, "--key", "42").out == b"2\n"
+    assert json.loads(flyq("dead-letters", "list", topic, "--key", "ann", "--format", "json").out)["matching"] == 1
+    flyq("admin", "topics", "create", f"{topic}.out")
+    assert flyq("dead-letters", "replay", topic, "--key", "ann", "--to", f"{topic}.out", "--yes").code == 0
+    assert flyq("consume", f"{topic}.out", *ALL).out == b"1\n"
 
 
 def test_binary_data_that_only_looks_framed_stays_as_it_is(flyq, topic, address):
