@@ -10,10 +10,14 @@ from flyq.gateway.app import Gateway
 from flyq.kafka.apis import APIS as KAFKA_APIS
 from flyq.protocol.apis import APIS
 
+_REGISTRY_LISTS = ("/registry/schemas", "/registry/subjects")
+
 
 def _get_routes() -> set[str]:
     routes = Gateway(Mock(), Mock(), Mock(), logins=Mock())._application().router.routes()
-    return {route.resource.canonical for route in routes if route.method == "GET" and route.resource is not None}
+    paths = {route.resource.canonical for route in routes if route.method == "GET" and route.resource is not None}
+    # The aged history has no schemas, so only the registry's lists have a case. `bench.registry` measures a large one.
+    return {path for path in paths if not path.startswith("/registry") or path in _REGISTRY_LISTS}
 
 
 def _apis_of(cases: Iterable[str]) -> set[str]:

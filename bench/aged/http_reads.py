@@ -25,6 +25,8 @@ CASES = {
     "/login": ["/login"],
     "/metrics": ["/metrics"],
     "/readyz": ["/readyz"],
+    "/registry/schemas": ["/registry/schemas"],
+    "/registry/subjects": ["/registry/subjects"],
     "/ui": ["/ui"],
     "/ui/": ["/ui/"],
     "/ui/manual/{name}": ["/ui/manual/index.md"],

@@ -30,6 +30,7 @@ from flyq.model.messages.history import DescribeHistoryRequest
 from flyq.model.messages.log_level import DescribeLogLevelRequest
 from flyq.model.messages.managed import DescribeManagedRequest
 from flyq.model.messages.reassignment import ListReassignmentsRequest
+from flyq.model.messages.registry import DescribeSchemasRequest
 from flyq.model.messages.share import DescribeJobsRequest
 from flyq.model.security import Operation, ResourceKind
 from flyq.net.client import ClientConnection
@@ -44,6 +45,7 @@ WRITES = frozenset(
         "recover_partition", "remove_members", "reset_offsets", "restore_records", "restore_revocations",
         "restore_topic", "rotate_password", "run_compaction", "share_acknowledge", "share_fetch", "share_heartbeat",
         "spread_coordinators", "transfer_raft", "give_up_remote_store", "verify_remote_log",
+        "alter_schemas", "register_schema",
     }
 )  # fmt: skip
 """`verify_remote_log` needs a store, so `bench.tiered` measures it."""
@@ -93,6 +95,7 @@ CASES: dict[str, Callable[[Subjects], m.Message]] = {
     "describe_producers": lambda on: t.DescribeProducersRequest(_refs(on, PRODUCERS_TOPIC)),
     "describe_quotas": lambda _: s.DescribeQuotasRequest(),
     "describe_raft": lambda _: c.DescribeRaftRequest(),
+    "describe_schemas": lambda _: DescribeSchemasRequest(),
     "describe_tokens": lambda _: s.DescribeTokensRequest(),
     "describe_topics": lambda _: m.DescribeTopicsRequest(),
     "describe_transactions": lambda _: t.DescribeTransactionsRequest(),
