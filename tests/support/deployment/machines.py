@@ -64,8 +64,8 @@ def memory_disk(directory: Path) -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", directory], check=True)
 
 
-def build_image(directory: Path, extra: str) -> None:
-    """Fill `directory` with the files that machines share, including FlyQ's dependencies with this extra."""
+def build_image(directory: Path, *extras: str) -> None:
+    """Fill `directory` with the files that machines share, including FlyQ's dependencies with these extras."""
     debian.require_packages("sshd")
     debian.fetch_with_dependencies(directory / "packages", ["openssh-server", "systemd"])
     debian.unpack(directory / "packages", directory)
@@ -74,7 +74,7 @@ def build_image(directory: Path, extra: str) -> None:
             shutil.copytree(directory / name, directory / "usr" / name, symlinks=True, dirs_exist_ok=True)
     (directory / "usr").mkdir(exist_ok=True)
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", directory / "key"], check=True)
-    for dependency in _dependencies("flyq", {extra}):
+    for dependency in _dependencies("flyq", set(extras)):
         for name in {file.parts[0] for file in dependency.files} - {"..", "__pycache__"}:
             source, target = dependency.locate_file(name), directory / "shared/dependencies" / name
             target.parent.mkdir(parents=True, exist_ok=True)
