@@ -157,3 +157,8 @@ def test_mistakes_name_their_entries(flyq):
         assert (done.code, f"schemas.{name}: " in done.err, message in done.err) == (2, True, True), done.err
     cycle = {"schemas": {"a": {"file": "1.avsc", "references": {"x": "a"}}}}
     assert "cycle" in flyq("admin", "apply", "-", "-y", stdin=json.dumps(cycle).encode()).err
+
+
+def test_an_empty_file_is_named(flyq, tmp_path):
+    (path := tmp_path / "order.avsc").write_text("")
+    assert f"{path} is empty" in flyq("admin", "schemas", "register", "empty", path).err

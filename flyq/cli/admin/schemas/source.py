@@ -36,7 +36,9 @@ def from_file(path: str, kind: SchemaType | None) -> Definition:
     kind = kind or _TYPE_BY_EXTENSION.get(os.path.splitext(path)[1].lower())
     if kind is None:
         raise UsageError(f"{path} does not end with {', '.join(_TYPE_BY_EXTENSION)}; give the schema's type")
-    return Definition(kind, decode_text(read_file(path), path))
+    if not (text := decode_text(read_file(path), path)).strip():
+        raise UsageError(f"{path} is empty")
+    return Definition(kind, text)
 
 
 def from_model(reference: str, kind: SchemaType | None) -> Definition:
