@@ -26,7 +26,8 @@ const parseInstant = (text) => (/(Z|[+-]\d\d:\d\d)$/.test(text) ? Date.parse(tex
 /** The search form, and the request and shell command that correspond to it. */
 export class QueryForm {
   constructor(topic, query, info) {
-    const given = (name, value = "") => query.get(name) ?? value;
+    // A field would drop a link's line breaks. A search accepts their displayed form.
+    const given = (name, value = "") => (query.get(name) ?? value).replaceAll("\n", "\u240a").replaceAll("\r", "\u240d");
     const indexes = (info.configs["index.secondary"]?.value ?? "").split(",").map((item) => item.trim()).filter(Boolean);
     const partitions = info.partitions.map((item) => item.partition);
     this.topic = topic;
@@ -64,6 +65,7 @@ export class QueryForm {
   get problem() {
     const absent = missing(this.show, "view") || missing(this.partition, "partition") || (this.kind === "index" && missing(this.index, "index"));
     if (absent) return absent;
+    if (this.kind === "offset" && !/^\d+$/.test(this.offset.value)) return "Enter an offset of 0 or more.";
     if (this.kind === "time" && !(this.startMs >= 0)) return "Enter a complete date and time, from 1970 on.";
     const texts = this.kind === "index" ? [this.found] : [this.key, this.header, this.value];
     return texts.some((input) => input.value.includes("\u2026 (cut; ")) ? "This text was cut for display. Open the record to copy all of it." : null;
@@ -117,7 +119,7 @@ export class QueryForm {
     // Two digits are a number. As a byte, they would occur in almost any binary value.
     if (!/^\s*\d\d\s*$/.test(this.value.value)) set("value_hex", displayedBytes(this.value.value) ?? unindentedBytes(this.value.value));
     if (this.backwards) query.set("backwards", "1");
-    else query.set("from", { start: "start", offset: this.offset.value || "0", time: `@${this.startMs}` }[this.kind]);
+    else query.set("from", { start: "start", offset: this.offset.value, time: `@${this.startMs}` }[this.kind]);
     return query;
   }
 

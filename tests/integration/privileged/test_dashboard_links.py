@@ -90,6 +90,8 @@ async def check_edited_links(browser, home):
     for query, text in (
         ("value=minute?", "No matching records"),
         ("time=2025-10-26T01:31:00Z", "1 record (end of results)"),
+        ("value=minute%0A", "No matching records"),
+        ("from=abc", "Enter an offset"),
         ("partition=9", "This topic has no partition 9."),
         ("show=index&field=json:gone&is=1", "This topic has no index json:gone."),
     ):
