@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 
+import aiohttp
 import fastavro
 import pytest
 
@@ -58,6 +59,7 @@ async def test_subjects_and_decoded_records(tmp_path):
         await write(client, first, await register(broker.address, "dead-key", [NAME]))
         await check_records(browser, home, tmp_path)
         await check_topic_follows_changes(browser, home, client, broker.address)
+        await check_replaced_version(browser, home, broker.address)
         assert await browser.evaluate("document.querySelectorAll('main img').length") == 0
         assert [error for error in browser.page_errors if "status of 404" not in error] == []
 
@@ -97,6 +99,16 @@ async def check_topic_follows_changes(browser, home, client, address):
     await client.admin.alter_configs("orders", {"retention.ms": 3_600_000})
     await shows(browser, "orders-key", ".subjects")
     await shows(browser, "3600000", "details")
+
+
+async def check_replaced_version(browser, home, address):
+    """After a permanent deletion, a subject's version numbers are used again."""
+    await visit(browser, f"{home}schemas/orders-key", '"name": "id"')
+    for query in ("", "?permanent=true"):
+        async with aiohttp.request("DELETE", f"http://{address}/registry/subjects/orders-key{query}") as response:
+            assert response.status == 200
+    await register(address, "orders-key", [NAME])
+    await shows(browser, '"name": "customer"', ".schema")
 
 
 async def check_records(browser, home, tmp_path):

@@ -40,11 +40,16 @@ export default function subject(page) {
   const form = h("div", { class: "form", hidden: true }, h("label", {}, "Version", version), h("label", {}, "Compared with", against));
   // A record can use a deleted version.
   const load = (number) => number && page.load(() => get(`/registry/subjects/${encodeURIComponent(name)}/versions/${encodeURIComponent(number)}?deleted=true`));
-  let drawId = 0;
+  const selection = () => [version.value, against.value];
+  let drawn = null;
+  /** This runs with each update, because a version can be deleted, and its number used again. */
   async function draw() {
-    const thisDraw = ++drawId;
-    const parts = await Promise.all([version.value, against.value].map(load)).then((found) => comparison(...found), errorNotice);
-    if (thisDraw === drawId) content.replaceChildren(h("div", {}, parts));
+    const numbers = selection();
+    const found = await Promise.all(numbers.map(load)).catch((error) => error);
+    const text = found instanceof Error ? found.message : JSON.stringify(found);
+    if (numbers.join() !== selection().join() || text === drawn) return;
+    drawn = text;
+    content.replaceChildren(h("div", {}, found instanceof Error ? errorNotice(found) : comparison(...found)));
   }
 
   /** Offer the versions, and that of the link. The selection stays when a new one is registered. */
@@ -59,14 +64,14 @@ export default function subject(page) {
     const row = response.subjects.find((entry) => entry.subject === name);
     const versions = row?.versions.toReversed() ?? [];
     setChildren(page.sub, row && `${plural(versions.length, "version")} · compatibility ${row.compatibility}`);
-    if (offered === versions.join()) return;
-    offered = versions.join();
     const selected = page.query.get("version") || version.value || String(versions[0] ?? "");
     form.hidden = !selected;
     if (!selected) { setChildren(content, notice(`This subject has no versions${hidden.size ? ", or you may not see them" : ""}.`)); return; }
-    const isFirst = !version.value;
-    offer(version, versions, selected);
-    offer(against, ["", ...versions], page.query.get("against") ?? "");
-    if (isFirst) draw();
+    if (offered !== versions.join()) {
+      offered = versions.join();
+      offer(version, versions, selected);
+      offer(against, ["", ...versions], page.query.get("against") ?? "");
+    }
+    draw();
   } }, 5);
 }
