@@ -21,6 +21,7 @@ from flyq.model.dead_letters import describe_waiting, merge_waiting
 from flyq.model.errors import FlyqError
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
+from flyq.model.messages import core as m
 from flyq.model.messages import history as h
 from flyq.model.reasons import runbook
 from flyq.model.reports.clock_skew import ClockSkew, clock_skews
@@ -94,11 +95,7 @@ class RestCluster:
         )
         groups, offsets_left_out, missed, notices, by_leader = lagging
         groups, clock_problems, clock_notices = blame_clocks(groups, by_leader, skews)
-        problems: list[tuple[str, str, str]] = []
-        if cluster.controller is None:
-            explanation = "no controller is elected: metadata changes and leader elections are unavailable"
-            problems.append(("cluster", codes.NO_CONTROLLER, explanation))
-        problems += _broker_problems(cluster, responses)
+        problems = _controller_problems(cluster.controller) + _broker_problems(cluster, responses)
         problems += _notices(responses, advisory=False) if with_lag else []
         states = {(state.topic, state.partition): state for described in unhealthy for state in described}
         problems += _partition_problems(states) + clock_problems + _group_problems(groups)
@@ -119,14 +116,16 @@ class RestCluster:
         return json_response(document | _left_out(offsets=offsets_left_out))
 
     async def _own_health(self, request: web.Request) -> web.Response:
-        ids = await self._dispatch.brokers(request)
+        metadata, _ = await self._dispatch(request, apis.METADATA, m.MetadataRequest(topics=[]))
+        ids = [broker.broker_id for broker in metadata.brokers]
         unhealthy, lagging, overdue = await asyncio.gather(
             asyncio.gather(*(self._unhealthy_partitions(request, broker) for broker in (None, *ids))),
             self._groups.own_lagging(request),
             self._transactions.problems(request),
         )
         states = {(state.topic, state.partition): state for described in unhealthy for state in described}
-        document = _health_document(_partition_problems(states) + _group_problems(lagging.rows) + overdue)
+        problems = _controller_problems(metadata.controller) + _partition_problems(states)
+        document = _health_document(problems + _group_problems(lagging.rows) + overdue)
         document |= {"healthy": None, "lagging": _most_lagging(lagging.rows)}
         return json_response(document | _left_out(offsets=lagging.offsets_left_out))
 
@@ -244,6 +243,11 @@ def _health_document(found: list[tuple[str, str, str]]) -> dict[str, Any]:
     counts = dict(Counter(code for _, code, _ in problems))
     document = {"healthy": not problems, "reasons": reasons, "counts": counts}
     return document | _left_out(reasons=len(problems) - len(reasons))
+
+
+def _controller_problems(controller: int | None) -> list[tuple[str, str, str]]:
+    explanation = "no controller is elected: metadata changes and leader elections are unavailable"
+    return [("cluster", codes.NO_CONTROLLER, explanation)] if controller is None else []
 
 
 def _partition_problems(states: dict[tuple[str, int], c.PartitionDescription]) -> list[tuple[str, str, str]]:

@@ -6,6 +6,7 @@ import { errorNotice } from "./status.js";
 
 export const HEALTH = "/v1/cluster/health?lag=1&partial=1";
 const RETRY_MS = 2000;
+const NO_CONTROLLER = { message: "The cluster has no controller, so the state of its partitions is unknown. Leaders and replicas are shown as last recorded." };
 
 /** The current page. `path` and `query` are its route, and `onHealth` receives the cluster's problems. */
 export class Page {
@@ -22,7 +23,7 @@ export class Page {
     this.answeredAt = null;
     this.isStale = false;
     this.isClosed = false;
-    /** Called when `isStale` changes or a path fails, to replace the figures that claim to be current. */
+    /** Called when `isStale` or `knowsPartitions` changes or a path fails, to replace the figures that claim to be current. */
     this.onStatusChange = () => {};
     this.onEscape = null;
   }
@@ -96,12 +97,22 @@ export class Page {
     handler(response);
   }
 
-  /** The overview lists a wrong clock as a problem. Other pages show the lag that it inflates, so they warn of it. */
-  health(response, warnsOfClock) {
+  /** The overview lists a wrong clock and a missing controller as problems. Other pages warn of what these distort. */
+  health(response, warns) {
     if (!response.error) this.answeredAt = Date.now();
-    const clock = warnsOfClock && response.reasons?.find((reason) => reason.code === "clock");
+    const clock = warns && response.reasons?.find((reason) => reason.code === "clock");
     this.setFailure(this.health, clock && { message: `The lag in seconds may be wrong because of ${clock.what}: ${clock.reason}` });
+    const lacksController = Boolean(warns && response.reasons?.some(({ code, what }) => code === "no-controller" && what === "cluster"));
+    if (!response.error && lacksController !== this.failures.has(NO_CONTROLLER)) {
+      this.setFailure(NO_CONTROLLER, lacksController && NO_CONTROLLER);
+      this.onStatusChange();
+    }
     this.onHealth(response);
+  }
+
+  /** Only a controller records that a broker has failed. Without one, its partitions still look healthy. */
+  get knowsPartitions() {
+    return !this.isStale && !this.failures.has(NO_CONTROLLER);
   }
 
   /** When all of the page's data was last known to be current, or null if it never was. */

@@ -6,9 +6,10 @@ import asyncio
 
 import pytest
 
+from flyq.model.security import Acl, Operation, ResourceKind
 from tests.support.clusters import dashboard
 from tests.support.clusters.cluster import ProcessCluster
-from tests.support.clusters.dashboard import need_browser, show, shows
+from tests.support.clusters.dashboard import log_in, need_browser, show, shows, visit
 
 pytestmark = [pytest.mark.privileged, pytest.mark.heavy]
 browser = dashboard.browser
@@ -79,3 +80,28 @@ async def test_a_rate_falls_to_zero(cluster, browser):
     await cluster.nodes[1].kill()
     await browser.until(f"{RATE} === 'unknown'")
     assert "in sync" not in await browser.text()
+
+
+async def test_no_partition_is_called_healthy_without_a_controller(browser, tmp_path):
+    """Without a quorum, the metadata keeps listing dead brokers as leaders and in-sync replicas."""
+    need_browser()
+    async with ProcessCluster(tmp_path / "cluster", shim=False, security=True) as cluster:
+        admin = (await cluster.client()).admin
+        await admin.create_topics({"orders": {"num_partitions": 3}})
+        await admin.create_user("support", "password of support")
+        await admin.alter_acls([Acl("User:support", Operation.READ, ResourceKind.TOPIC, "orders")])
+        home = f"https://{cluster.nodes[1].address}/ui/#/"
+        await browser.call("Security.setIgnoreCertificateErrors", ignore=True)  # the test's own CA
+        await browser.open(home)
+        await log_in(browser, "support", "password of support")
+        await shows(browser, "No problems in what you may see")
+
+        for number in (2, 3):
+            await cluster.nodes[number].kill()
+        await shows(browser, "no controller is elected")
+        for path in ("topics", "topics/orders", "partitions"):
+            await visit(browser, home + path, "The cluster has no controller")
+            await shows(browser, "unknown", "tbody")
+            assert not await browser.evaluate("document.querySelector('tbody .state.ok')?.innerText"), path
+        await cluster.start([cluster.nodes[2], cluster.nodes[3]])
+        await check_recovered(browser, "healthy")

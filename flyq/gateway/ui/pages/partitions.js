@@ -24,7 +24,7 @@ export default function partitions(page) {
       columns: [
         { title: "Topic", wraps: true, of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name), by: (row) => row.name },
         ...ids.map((id) => ({ title: `Broker ${id}`, of: (row) => partitionsOf(row).map((entry) => [entry.leader, entry.replicas, entry.isr]), draw: (_, row) => (row.partitions > MAX_PARTITIONS_PER_RESPONSE ? h("span", { class: "quiet" }, "too many to show") : cells(partitionsOf(row), id)) })),
-        { title: "State", of: (row) => !page.isStale && (partitionsByTopic.has(row.name) ? problemsOf(row) : [row.leaderless, row.under_replicated]), draw: orUnknown((found, row) => (partitionsByTopic.has(row.name) ? problemSummary(found) : summary(found))), by: (row) => row.leaderless * 1e6 + row.under_replicated },
+        { title: "State", of: (row) => page.knowsPartitions && (partitionsByTopic.has(row.name) ? problemsOf(row) : [row.leaderless, row.under_replicated]), draw: orUnknown((found, row) => (partitionsByTopic.has(row.name) ? problemSummary(found) : summary(found))), by: (row) => row.leaderless * 1e6 + row.under_replicated },
       ],
       onVisibleRows: (visibleRows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0); },
     });

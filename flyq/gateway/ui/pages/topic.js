@@ -160,7 +160,7 @@ export default async function topic(page) {
       { title: "Size", numeric: true, of: (row) => [logOf(row)?.size ?? null, logOf(row)?.remote_size], draw: withTier(bytes, "remote"), by: (row) => logOf(row)?.size ?? 0 },
       { title: "Segments", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.segment_count ?? null) },
       { title: "Index / MiB", numeric: true, hideIfNarrow: true, of: (row) => (logOf(row) ? logOf(row).index.entries_per_mib.toFixed(0) : "–") },
-      { title: "State", of: (row) => !page.isStale && row.problems, draw: orUnknown(problemSummary) },
+      { title: "State", of: (row) => page.knowsPartitions && row.problems, draw: orUnknown(problemSummary) },
     ],
   });
   page.onStatusChange = () => table.draw();

@@ -99,7 +99,7 @@ export default function topics(page) {
       { title: "Topic", wraps: true, of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name), by: (row) => row.name },
       { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
       { title: "Replicas", numeric: true, hideIfNarrow: true, of: (row) => row.replicas, by: (row) => row.replicas },
-      { title: "State", of: (row) => !page.isStale && [row.leaderless, row.under_replicated], draw: orUnknown(summary), by: (row) => row.leaderless * 1e6 + row.under_replicated },
+      { title: "State", of: (row) => page.knowsPartitions && [row.leaderless, row.under_replicated], draw: orUnknown(summary), by: (row) => row.leaderless * 1e6 + row.under_replicated },
       { title: "Offsets", numeric: true, hideIfNarrow: true, of: (row) => count(sizeField("records")(row)) },
       { title: "Size", numeric: true, of: (row) => [sizeField("size")(row), sizes.known.get(row.name)?.remote], draw: withTier(bytes, "remote") },
       { title: "Bytes in", numeric: true, of: (row) => (page.isStale ? "unknown" : bytesPerSecond(sizeField("speed")(row))) },
