@@ -5,9 +5,10 @@ import json
 import pytest
 
 from flyq.model.errors import InvalidSchema
+from flyq.model.messages.registry import Alteration, AlterSchemasRequest
 from flyq.records.builder import BatchBuilder
-from flyq.registry import ids
-from flyq.registry.records import CLAIM_KEY, Claim, Record, decode_batches
+from flyq.registry import changes, ids
+from flyq.registry.records import CLAIM_KEY, Claim, Record, decode_batches, encode_batch
 from flyq.registry.state import RegistryState
 from flyq.registry.submission import MAX_ID
 
@@ -67,3 +68,14 @@ def test_copies_of_a_log_skip_to_different_ids():
     assert ids.next_id(state, "here", is_new=False, chance=0.5) == 5
     low, high = (ids.next_id(state, "elsewhere", is_new=False, chance=chance) for chance in (0, 1))
     assert 5 + ids.MIN_SKIP == low < high - 60_000_000 < MAX_ID // 30
+
+
+def test_only_the_latest_deleted_ids_are_remembered(monkeypatch):
+    monkeypatch.setattr(changes, "MAX_DELETED_IDS", 2)
+    state = state_of(*(schema(name, number, deleted=True) for name, number in zip("abcd", (1, 2, 3, 3), strict=True)))
+    remembered = []
+    for subject in "cbad":
+        request = AlterSchemasRequest(Alteration.DELETE, subject=subject, permanent=True)
+        state.apply(decode_batches(encode_batch(changes.alter(state, request, b"").records, 0)))
+        remembered.append([it.id for it in state.deleted_ids.values()])
+    assert remembered == [[], [2], [2, 1], [1, 3]]
