@@ -23,6 +23,7 @@ from flyq.schema.formats.protoc import compile_file
 
 _OWN_NAME = "(schema)"
 _BASE64 = re.compile(r"[A-Za-z0-9+/]+={0,2}")  # text always has a space or a semicolon
+_LONE_RETURN = re.compile(r"\r(?!\n)")  # protoc would continue a comment past it
 
 
 class ProtobufSchema(ParsedSchema):
@@ -34,8 +35,8 @@ class ProtobufSchema(ParsedSchema):
 
     def __init__(self, definition: Definition) -> None:
         self._definition = definition
-        self._sources = {name: text for name, text in definition.imports if name not in built_in_files()}
-        self._sources[_OWN_NAME] = definition.text
+        imports = [(name, text) for name, text in definition.imports if name not in built_in_files()]
+        self._sources = {name: _LONE_RETURN.sub("\n", text) for name, text in (*imports, (_OWN_NAME, definition.text))}
         self._pool = DescriptorPool()
         self._files: dict[str, FileDescriptor] = {}
         self.file = self._load(_OWN_NAME)
@@ -53,7 +54,7 @@ class ProtobufSchema(ParsedSchema):
 
     @cached_property
     def text(self) -> str:
-        source = self._definition.text
+        source = self._sources[_OWN_NAME]
         if not _BASE64.fullmatch(source):
             return source
         printed = print_file(self.file)

@@ -209,3 +209,10 @@ def test_a_missing_library_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "flyq.schema.formats.avro", None)
     with pytest.raises(UsageError, match=r"\[schema\]"):
         parse(Definition(AVRO, record("NeverParsedBefore")))
+
+
+@pytest.mark.parametrize("line_end", ["\r", "\r\n"])
+def test_a_protobuf_comment_ends_at_any_line_end(line_end):
+    text = PROTO3 + "// An order\nmessage Order {}\n"
+    schema = parse(Definition(PROTOBUF, text.replace("\n", line_end)))
+    assert (list(schema.file.message_types_by_name), "\r\n" in schema.text) == (["Order"], line_end == "\r\n")
