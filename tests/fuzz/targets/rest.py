@@ -24,6 +24,7 @@ from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.host.concurrency.tasks import task_failures
 from flyq.model.messages import core as m
 from flyq.model.messages.lookup import SEARCH_COMPLETE, LookupResponse, LookupResult
+from flyq.model.messages.registry import SchemasResponse
 from flyq.model.security import ANONYMOUS, MIN_SCRAM_ITERATIONS, Acl, Operation, ResourceKind, SecurityView, Token, User
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
@@ -56,6 +57,8 @@ def _respond(request: Request) -> Reply:
         return Reply(m.FetchResponse([m.FetchResult(size=sum(map(len, data)), high_watermark=3)]), data)
     if request.api is apis.LOOKUP:
         return Reply(LookupResponse([LookupResult(offsets=[0, 2], next=SEARCH_COMPLETE)]), [_BATCH])
+    if request.api is apis.DESCRIBE_SCHEMAS:
+        return Reply(SchemasResponse(), [b"[]"])
     response = copy(_example_response(request.api.response))
     if hasattr(response, "next_page"):
         response.next_page = _next_page(response.next_page, last=bool(cast(Any, message).after))
@@ -228,6 +231,8 @@ _PATHS = (
     "/v1/compaction?compacted=1&after=t:0",
     "/v1/session",
     "/v1/subjects?prefix=t-",
+    "/registry/subjects/t%2Fv/versions/latest?deleted=True",
+    "/registry/schemas/ids/1/versions?offset=1&limit=2",
     "/v1/brokers",
     "/v1/cluster",
     "/v1/cluster/health",
