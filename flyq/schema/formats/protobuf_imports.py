@@ -7,7 +7,7 @@ from functools import cache
 from importlib import resources
 
 _NAME = re.compile(r"""["']((?:google|confluent)/[\w/]+\.proto)["']""")
-_PACKAGED = {"google/protobuf": ("grpc_tools", "_proto/google/protobuf"), "google/type": ("google.type", ".")}
+_PACKAGED = {"google/protobuf": ("grpc_tools", "_proto/google/protobuf"), "google/type": ("google", "type")}
 
 _CONFLUENT = {
     "confluent/meta.proto": """
