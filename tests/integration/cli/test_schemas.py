@@ -52,9 +52,11 @@ def test_register_check_show_and_delete(flyq, schemas, tmp_path):
     (tmp_path / "windows.avsc").write_text(json.dumps(json.loads(FIRST), indent=4), "utf-16", newline="\r\n")
     assert schemas("register", subject, "windows.avsc")["result"] == "already registered"
     assert schemas("check", subject, "2.avsc")["result"] == "compatible"
+    assert schemas("register", subject, "2.avsc", "--dry-run")["version"] == 2
     second = schemas("register", subject, "2.avsc")
-    for command in ("check", "register"):
-        refused = flyq("admin", "schemas", command, subject, "bad.avsc")
+    assert second["result"] == "registered"
+    for command in (["check"], ["register"], ["register", "--dry-run"]):
+        refused = flyq("admin", "schemas", *command, subject, "bad.avsc")
         assert refused.code == 1
         assert "field Order.total has no default" in refused.out.decode() + refused.err
     assert json.loads(flyq("admin", "schemas", "show", subject).out) == json.loads(SECOND)

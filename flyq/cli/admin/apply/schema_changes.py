@@ -117,7 +117,7 @@ class SchemaChanges:
         if schema is not None:
             complete = await self._with_imports(schema, references)
             await self._check(subject, complete, live if level.transitive else live[-1:], level)
-            number = max(await self._subjects.numbers(subject, deleted=True), default=0) + 1
+            number = await self._subjects.next_number(subject)
             self._numbers[subject], self._resolved[subject, number] = number, complete
             details.append(f"new version: {number}")
         if details:

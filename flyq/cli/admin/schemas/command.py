@@ -11,11 +11,11 @@ import click
 import msgspec
 
 from flyq.cli.admin.schemas.source import TYPES, from_file, from_model, parse_level, parse_type
-from flyq.cli.admin.schemas.subjects import Registered, Subjects
+from flyq.cli.admin.schemas.subjects import Subjects
 from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, with_admin
 from flyq.cli.common.output import JSON, Column, emit, emit_json, note, number_list
 from flyq.cli.common.results import Results
-from flyq.model.errors import NotRegistered, UsageError
+from flyq.model.errors import NotRegistered, RegistryRefused, UsageError
 from flyq.model.names import terminal_text
 from flyq.program.exit_codes import EXIT_CODES, FAILED, OK
 from flyq.schema.definition import Definition, Reference, SchemaType
@@ -144,9 +144,10 @@ async def show(client: AdminClient, subject: str | None, number: int | None, sch
 
 @schemas.command(epilog=EXIT_CODES)
 @_proposal_options
+@dry_run_option
 @format_option
 @with_admin
-async def register(client: AdminClient, subject: str, proposal: _Proposal, form: str) -> int:
+async def register(client: AdminClient, subject: str, proposal: _Proposal, dry_run: bool, form: str) -> int:
     """Add a version to a subject, unless it has the schema already.
 
     \b
@@ -154,16 +155,18 @@ async def register(client: AdminClient, subject: str, proposal: _Proposal, form:
       flyq admin schemas register orders-value order.avsc
       flyq admin schemas register orders-value --model shop.models:Order --type avro
     """
-    subjects = Subjects(client)
+    subjects, results = Subjects(client), Results()
     schema = await proposal.resolve(subjects)
     if existing := await subjects.find(subject, *schema):
-        return _report(existing, "already registered", form)
-    return _report(await subjects.register(subject, *schema), "registered", form)
-
-
-def _report(version: Registered, result: str, form: str) -> int:
-    results = Results()
-    results.add(version.subject, result, version=version.version, id=version.id)
+        results.add(subject, "already registered", version=existing.version, id=existing.id)
+    elif not dry_run:
+        added = await subjects.register(subject, *schema)
+        results.add(subject, "registered", version=added.version, id=added.id)
+    elif problems := await subjects.problems(subject, *schema):
+        raise RegistryRefused(f"the schema is incompatible with subject {subject!r}: {'; '.join(problems)}")
+    else:
+        no_id = {"id": None} if form == JSON else {}
+        results.add(subject, "would be registered", version=await subjects.next_number(subject), **no_id)
     return results.finish(form)
 
 

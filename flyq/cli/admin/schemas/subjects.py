@@ -47,6 +47,10 @@ class Subjects:
             return []
         return msgspec.convert(found, list[int])
 
+    async def next_number(self, subject: str) -> int:
+        """Return the number that a new version would get."""
+        return max(await self.numbers(subject, deleted=True), default=0) + 1
+
     async def version(self, subject: str, number: int | None = None, *, deleted: bool = False) -> Registered:
         """Return a version, by default the latest."""
         path = f"{self._path(subject)}/versions/{number or 'latest'}"
