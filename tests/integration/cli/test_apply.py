@@ -171,13 +171,13 @@ def test_pruning_deletes_only_what_was_applied(flyq: Flyq) -> None:
         assert done.code == 0, done.err
         return list(json.loads(flyq("admin", "export", "--format=json").out)["topics"])
 
-    for name in "_schemas", "adopted":
+    for name in "_connect", "adopted":
         assert flyq("admin", "topics", "create", name).code == 0
-    assert prune("_schemas", "--dry-run") == prune("adopted") == ["_schemas", "adopted"]
-    assert prune("created, recreated") == ["_schemas", "created", "recreated"]
+    assert prune("_connect", "--dry-run") == prune("adopted") == ["_connect", "adopted"]
+    assert prune("created, recreated") == ["_connect", "created", "recreated"]
     assert flyq("admin", "topics", "delete", "recreated", "-y").code == 0
     assert flyq("admin", "topics", "create", "recreated").code == 0
-    assert prune("") == ["_schemas", "recreated"]
+    assert prune("") == ["_connect", "recreated"]
     assert prune("", "--prune-unmanaged") == []
 
 
