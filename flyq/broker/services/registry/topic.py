@@ -62,6 +62,7 @@ async def retrying(
     """Repeat `attempt` while its errors are transient. Raises `NotAvailable` after `seconds`, or its error."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
+    previous = ""
     while True:
         try:
             return await attempt()
@@ -70,5 +71,8 @@ async def retrying(
             if not (error.retriable or isinstance(error, UnknownPartition)):
                 raise
             if loop.time() + _PAUSE_SECONDS >= deadline or not may_retry(error):
-                raise NotAvailable(f"the schema registry is not available: {error.message}") from None
+                # The last attempt may have failed only because it had no time left.
+                causes = error.message if previous in ("", error.message) else f"{previous}; {error.message}"
+                raise NotAvailable(f"the schema registry is not available: {causes}") from None
+            previous = error.message
         await asyncio.sleep(_PAUSE_SECONDS)
