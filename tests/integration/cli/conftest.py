@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -65,7 +66,12 @@ def flyq(address: str, capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: p
             with open(file.fileno(), encoding="utf-8", closefd=False) as standard_input:
                 monkeypatch.setattr("sys.stdin", standard_input)
                 capfdbinary.readouterr()
+                earlier = set(threading.enumerate())
                 code = run([*map(str, arguments)])
+                # A reader that outlived its command would take the input of the next, whose file has the same number.
+                for thread in set(threading.enumerate()) - earlier:
+                    if thread.name == "flyq-input":
+                        thread.join(5)
         out, err = capfdbinary.readouterr()
         return Result(code, out, err.decode())
 
