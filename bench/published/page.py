@@ -27,12 +27,7 @@ _UNITS = report.UNITS | {"rate": "/s", "kill": " ms", "pause": " ms", "planned":
 def load(path: Path = RESULTS_FILE) -> Results:
     """Read results for publication. Raises `ValueError` if they are refused."""
     results = msgspec.json.decode(path.read_bytes(), type=Results)
-    required, reasons = list(ROWS), []
-    for title, own in results.tables.items():
-        rows = plan.separate_table(title).rows
-        required = [row for row in required if row not in rows]
-        reasons += own.refusals(rows) if own else []
-    if reasons := results.refusals(required) + reasons:
+    if reasons := results.refusals(ROWS):
         raise ValueError(f"{path.name} cannot be published: {'; '.join(reasons)}")
     return results
 
@@ -53,17 +48,8 @@ def _cells(results: Results, line: Line, spread: bool) -> list[str]:
 
 
 def table(section: Section, results: Results) -> str:
-    own = results.for_table(section.title)
-    if own is None:
-        command = f"make bench ARGS=\"--table '{section.title}'\""
-        return f"These workloads have no published figures. `{command}` measures them."
     header = ["Workload", "FlyQ", *((section.other, "FlyQ compared") if section.other else ())]
-    text = markdown_table(header, [[line.label, *_cells(own, line, True)] for line in section.lines], {1, 2})
-    return text if own is results else f"{text}\n\nThis table is from a separate run, of {_flyq_version(own)}."
-
-
-def _flyq_version(results: Results) -> str:
-    return f"FlyQ {results.versions['flyq']} at commit `{results.versions['commit']}`"
+    return markdown_table(header, [[line.label, *_cells(results, line, True)] for line in section.lines], {1, 2})
 
 
 def terminal_table(results: Results, lines: Sequence[Line]) -> str:
@@ -112,7 +98,7 @@ def environment(results: Results) -> str:
     machine, versions = results.machine, results.versions
     others = ", ".join(f"{name} {versions[name.lower()]}" for name in ("Kafka", "Java", "confluent-kafka", "Celery"))
     return (
-        f"{_flyq_version(results)}, with its compiled core, the accelerator and "
+        f"FlyQ {versions['flyq']} at commit `{versions['commit']}`, with its compiled core, the accelerator and "
         f"uvloop, on {_python(results)}. {others}.\n{machine['cores']} cores of {machine['cpu']}, "
         f"{machine['memory_mib'] / 1024:.0f} GiB of memory, {machine['system'].partition('-')[0]}, and "
         f"{machine['filesystem']} on a disk that flushes in {machine['fdatasync_ms']:.2g} ms."

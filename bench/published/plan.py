@@ -39,10 +39,6 @@ class Section(NamedTuple):
     other: str
     lines: tuple[Line, ...]
 
-    @property
-    def rows(self) -> tuple[Row, ...]:
-        return _rows_of(*self.lines)
-
 
 class Group(NamedTuple):
     """Rows that alternate. All durations are in seconds."""
@@ -130,7 +126,12 @@ _COPIES = (
     Line("At least once, with `run` and one key", copying.TRACKED_ONE_KEY, copying.KAFKA_ONE_KEY),
     Line("With a batch handler", copying.BATCH_COPY, copying.KAFKA_COPY),
     Line("A plain function, with `flyq.sync`", copying.SYNC_COPY, copying.KAFKA_COPY),
-    Line("A plain function in `flyq worker`", copying.WORKER_COPY, copying.KAFKA_COPY),
+    Line(
+        "A plain function in `flyq worker`",
+        copying.WORKER_COPY,
+        copying.KAFKA_COPY,
+        headline="Copy skewed keys: a plain function in `flyq worker`, against a loop",
+    ),
     Line("The same, without sending", copying.WORKER_HANDLE, copying.KAFKA_HANDLE),
     Line("Exactly once", Row(_ONE, "pipeline", "flyq", "exactly-once"), copying.KAFKA_PIPELINE),
     Line("Exactly once, with a batch handler", copying.BATCH_EXACTLY_ONCE, copying.KAFKA_PIPELINE),
@@ -281,7 +282,7 @@ NEW_JVM_WARM_UP = {1: 35, 3: 300}
 """The minimum warm-up of the first workload on new JVMs, by cluster size."""
 
 _HEADLINE_SECONDS = 8
-"""The README's rates get longer runs, because a run of three seconds can differ from the next by half."""
+"""The README's timed runs are longer, because a run of three seconds can differ from the next by half."""
 
 STAGES = (
     (
@@ -326,18 +327,3 @@ STAGES = (
     (Group(_rows("3n", "failover"), 50),),
 )
 """The groups of a stage share their brokers."""
-
-
-def separate_table(title: str) -> Section:
-    """Return a table that can be published alone. Raises `ValueError` if there is none with this title."""
-    sections = {section.title: section for section in SECTIONS}
-    if title not in sections:
-        raise ValueError(f"no table has the title {title!r}; the titles are: {'; '.join(sections)}")
-    section = sections[title]
-    others = [other.lines for other in SECTIONS if other != section]
-    elsewhere = [line for lines in (*others, *SIZING) for line in lines] + [line for line in LINES if line.headline]
-    own = set(section.rows)
-    alternating = {row for stage in STAGES for group in stage if own.intersection(group.rows) for row in group.rows}
-    if alternating.intersection(_rows_of(*elsewhere)):
-        raise ValueError(f"{title!r} needs a whole run, because its rows are compared with those of other tables")
-    return section

@@ -69,11 +69,6 @@ class Results(msgspec.Struct, omit_defaults=True):
     machine: dict[str, Any]
     versions: dict[str, str]
     runs: dict[str, list[Run]] = {}
-    tables: dict[str, Results | None] = {}
-    """The tables that are not from this run, by title. None withdraws one whose workloads have changed."""
-
-    def for_table(self, title: str) -> Results | None:
-        return self.tables.get(title, self)
 
     def add(self, row: Row, run: Run) -> None:
         self.runs.setdefault(str(row), []).append(run)

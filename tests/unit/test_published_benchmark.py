@@ -33,15 +33,14 @@ from bench.published.plan import (
     SIZING,
     STAGES,
     Group,
-    separate_table,
 )
 from bench.published.results import BUSY, COLD, WARM_UP, Figure, Results, Run, rejection
 from bench.published.turns import Turns, allowance
 from bench.published.workloads import Workloads
+from bench.transactions.plan import WORKER_COPY
 
 LINE = LINES[0]
 KAFKA, OWN = LINE.rows
-COPYING = separate_table("Copying a topic")
 MACHINE = {"cpu": "A", "cores": 2, "memory_mib": 1024, "system": "Linux", "filesystem": "xfs", "fdatasync_ms": 0.5}
 
 
@@ -127,54 +126,6 @@ def test_only_a_whole_run_is_published_or_rendered(missing, tmp_path: Path, monk
     assert page.load(published) == results
 
 
-def make_table_run(value: float) -> Results:
-    runs = {str(row): [make_run(value, commit="def")] * 3 for row in COPYING.rows}
-    return Results(dict(MACHINE), make_results().versions | {"commit": "def", "flyq": "2"}, runs)
-
-
-def test_a_table_that_is_published_alone_names_its_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command, "RESULTS_FILE", published := tmp_path / "published.json")
-    monkeypatch.setattr(command, "ROOT", tmp_path)
-    monkeypatch.setattr("subprocess.run", lambda *_, **__: SimpleNamespace(returncode=0))
-    save_json(whole := make_whole_run({}), published)
-    arguments = ["--report", "--table", COPYING.title, "--results", str(path := tmp_path / "runs.json")]
-    incomplete, other_python = make_table_run(9), make_table_run(9)
-    incomplete.runs[str(COPYING.rows[0])].pop()
-    other_python.versions["python"] = "3.13"
-    for refused, status in ((incomplete, 1), (other_python, 2)):
-        save_json(refused, path)
-        assert command.main(arguments) == status
-        assert page.load(published) == whole
-
-    save_json(make_table_run(9), path)
-    assert command.main(arguments) == 0
-    results = page.load(published)
-    text = page.table(COPYING, results)
-    assert text.count("| 9/s") == 2 * len(COPYING.lines) and text.endswith("FlyQ 2 at commit `def`.")
-    assert not results.runs.keys() & set(map(str, COPYING.rows))
-    assert page.table(SECTIONS[0], results) == page.table(SECTIONS[0], whole)
-
-    results.tables[COPYING.title] = incomplete
-    save_json(results, published)
-    with pytest.raises(ValueError, match="has 2 of 3 runs"):
-        page.load(published)
-
-
-def test_the_page_and_the_chart_follow_a_replaced_or_withdrawn_table() -> None:
-    results, faster = make_whole_run({}), make_table_run(1)
-    faster.runs[str(COPYING.lines[0].row)] = [make_run(5)] * 3
-    results.tables[COPYING.title] = faster
-    assert draw(results).count("5.0× faster") == 1
-    results.tables[COPYING.title] = None
-    assert COPYING.title not in draw(results) and "no published figures" in page.table(COPYING, results)
-
-
-@pytest.mark.parametrize("title", ["Startup and memory", "confluent-kafka on both brokers", "The cost of security"])
-def test_a_table_whose_rows_are_used_elsewhere_needs_a_whole_run(title: str) -> None:
-    with pytest.raises(ValueError, match="needs a whole run"):
-        separate_table(title)
-
-
 def test_results_without_the_accelerator_are_refused() -> None:
     results = make_whole_run({})
     results.versions["accelerator"] = "off"
@@ -220,6 +171,11 @@ def test_the_readme_separates_brokers_from_clients_and_compares_the_builds() -> 
     assert f"| {MANY_PRODUCERS.headline} | 14/s | 7/s | 2.0× faster |" in brokers
     assert LINE.headline in clients and LINE.headline not in brokers
     assert "is 1.4× slower instead of 2.0× faster" in build
+
+
+def test_the_readme_shows_the_worker_even_if_it_loses() -> None:
+    results = make_whole_run({WORKER_COPY: [1] * 3})
+    assert re.search(r"`flyq worker`.* \| 1/s \| 7/s \| 7\.0× slower", page.headlines(results))
 
 
 def test_the_sizing_table_has_a_column_for_each_flush_time() -> None:
