@@ -135,7 +135,16 @@ def keep_modules() -> None:
 
 
 def select_modules() -> None:
-    """Make later imports load the selected build."""
+    """Make later imports load the selected build.
+
+    Raises:
+        ImportError: The source is selected, but a tool such as PyInstaller has bundled only the extensions.
+    """
     if _HAS_ACCELERATOR and ACCELERATOR_PROBLEM:
+        if not os.path.exists(os.path.join(_PACKAGE, "host", "buffers.py")):
+            raise ImportError(
+                f"this program was bundled with FlyQ's accelerator, and cannot run without it ({ACCELERATOR_PROBLEM}); "
+                "to bundle the source instead, install FlyQ with FLYQ_NO_EXTENSIONS=1"
+            )
         # Unlike a finder in `sys.meta_path`, this also applies under import hooks that search the path themselves.
         sys.path_hooks.insert(0, _source_first)

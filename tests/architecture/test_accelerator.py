@@ -38,6 +38,11 @@ def test_no_logic_depends_on_the_build(modules) -> None:
     assert not [name for name, module in modules.items() if re.search(r"(?m)^(import|from) cython", module.text)]
 
 
+def test_no_module_of_flyq_is_imported_by_a_constant_name(modules) -> None:
+    """PyInstaller bundles only the modules that an import statement names."""
+    assert not [name for name, module in modules.items() if 'import_module("flyq' in module.text]
+
+
 def test_declarations_have_no_code() -> None:
     declarations = {str(path) for path in find_inputs(ROOT) if path.suffix == ".pxd"} - C_PRIMITIVES
     assert len(declarations) > 10

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from importlib import import_module
 
 from flyq.client.consumer.cursor import Cursor
 from flyq.client.records import ConsumerRecord
 from flyq.host import accelerator
 
-_COMPILED = import_module("flyq.client.consumer._shortcut") if accelerator.ENABLED else None
+if accelerator.ENABLED:
+    from flyq.client.consumer._shortcut import Shortcut  # type: ignore[import-not-found]
 
 
 def with_shortcut(generator: AsyncIterator[ConsumerRecord], current: list[Cursor]) -> AsyncIterator[ConsumerRecord]:
@@ -18,4 +18,4 @@ def with_shortcut(generator: AsyncIterator[ConsumerRecord], current: list[Cursor
     `current` must hold a cursor only while resuming the generator would just yield that cursor's next record.
     The iterator may then take the record itself.
     """
-    return generator if _COMPILED is None else _COMPILED.Shortcut(generator, current)
+    return Shortcut(generator, current) if accelerator.ENABLED else generator

@@ -1,8 +1,10 @@
 """The client in a PyInstaller build and on free-threaded Python."""
 
+import shutil
 import subprocess
 import sys
 import sysconfig
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 
 import pytest
@@ -74,7 +76,8 @@ def has_shared_library():
 
 @pytest.mark.heavy
 def test_a_plain_pyinstaller_build(flyq_broker, tmp_path):
-    python, variables = sys.executable, {"FLYQ_BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers}
+    python = sys.executable
+    variables = {"FLYQ_BOOTSTRAP_SERVERS": flyq_broker.bootstrap_servers, "FLYQ_NO_EXTENSIONS": ""}
     if not has_shared_library():
         python = install(tmp_path, "python@shared-library", "pyinstaller")
         variables |= INSTALLED
@@ -84,6 +87,19 @@ def test_a_plain_pyinstaller_build(flyq_broker, tmp_path):
     run(tmp_path, python, "-m", "PyInstaller", *absent, "app.py", PYINSTALLER_CONFIG_DIR=str(tmp_path), **variables)
     expected = run(tmp_path, python, "app.py", "source", **variables)
     assert run(tmp_path, tmp_path / "dist/app/app", "frozen", **variables) == expected
+    if expected.endswith("accelerator: True"):
+        with pytest.raises(AssertionError, match="bundled with FlyQ's accelerator"):
+            run(tmp_path, tmp_path / "dist/app/app", "interpreted", FLYQ_NO_EXTENSIONS="1")
+
+
+def test_a_bundle_without_the_source_names_the_cause(tmp_path):
+    package = tmp_path / "flyq"
+    (package / "host").mkdir(parents=True)
+    for name in ("__init__.py", "_build.py", "version.py"):
+        shutil.copy(CHECKOUT / "flyq" / name, package)
+    (package / "host" / f"buffers{EXTENSION_SUFFIXES[0]}").touch()
+    with pytest.raises(AssertionError, match=r"cannot run without it \(FLYQ_NO_EXTENSIONS is set\)"):
+        run(tmp_path, sys.executable, "-S", "-c", "import flyq", FLYQ_NO_EXTENSIONS="1")
 
 
 @pytest.mark.slow
