@@ -29,7 +29,8 @@ prompt, lingering = client.producer(), client.producer(linger_ms=100_000)
 prompt.send("t", b"imported")
 if "uwsgi" in sys.modules and "py-call-uwsgi-fork-hooks" not in sys.modules["uwsgi"].opt:
     prompt.flush()
-    time.sleep(1)  # such a fork needs every other thread to be idle, which no event can report
+    # Such a fork needs every other thread to be idle, which no event can report. Timers wake one after 1 and 2 s.
+    time.sleep(4)
 
 def work(name):
     prompt.send("t", f"{name} at once".encode())
