@@ -27,7 +27,7 @@ TREE = WORK / "tree"
 DEBIAN_PACKAGES = ["python3.11", "libpython3.11-dev", "libstdc++6"]
 TEST_PACKAGES = [
     "pytest", "pytest-asyncio", "pytest-xdist", "hypothesis", "uvloop", "aiokafka", "confluent-kafka", "kafka-python",
-    "kio", "jsonschema-rs", "obstore", "opentelemetry-sdk", "prometheus-client", "pydantic",
+    "kio", "obstore", "opentelemetry-sdk", "prometheus-client", "pydantic",
 ]  # fmt: skip
 GLIBC_MINOR = 36  # Debian 12's
 PIP = sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"
@@ -101,7 +101,7 @@ def _install_wheels(versions: str) -> None:
         run(
             *PIP, "install", "--constraint", constraints, "--find-links", directory, "--only-binary=:all:",
             *(f"--platform={name}_aarch64" for name in platforms),
-            "--target", SITE, *project["dependencies"], *TEST_PACKAGES,
+            "--target", SITE, *project["dependencies"], *project["optional-dependencies"]["schema"], *TEST_PACKAGES,
         )  # fmt: skip
 
 
