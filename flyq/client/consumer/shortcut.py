@@ -9,7 +9,7 @@ from flyq.client.records import ConsumerRecord
 from flyq.host import accelerator
 
 if accelerator.ENABLED:
-    from flyq.client.consumer._shortcut import Shortcut  # type: ignore[import-not-found]
+    from flyq.client.consumer import _shortcut  # type: ignore[attr-defined]
 
 
 def with_shortcut(generator: AsyncIterator[ConsumerRecord], current: list[Cursor]) -> AsyncIterator[ConsumerRecord]:
@@ -18,4 +18,4 @@ def with_shortcut(generator: AsyncIterator[ConsumerRecord], current: list[Cursor
     `current` must hold a cursor only while resuming the generator would just yield that cursor's next record.
     The iterator may then take the record itself.
     """
-    return Shortcut(generator, current) if accelerator.ENABLED else generator
+    return _shortcut.Shortcut(generator, current) if accelerator.ENABLED else generator
