@@ -4,8 +4,12 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 from flyq.host import raw
 from tools.build_accelerator import PRIMITIVES, find_inputs, find_modules
+
+pytestmark = pytest.mark.interpreted
 
 ROOT = Path(__file__).parents[2]
 MAX_CYTHON_LINES = 500
