@@ -112,13 +112,14 @@ async def running(cluster: ProcessCluster, port: int, *command: str) -> AsyncIte
         await process.wait()
 
 
-def configured(cluster: ProcessCluster, exporter_port: int, relay_port: int, directory: Path) -> Path:
+def configured(cluster: ProcessCluster, exporter_port: int, ports_by_job: dict[str, int], directory: Path) -> Path:
     """The shipped files with other addresses, and seconds for minutes."""
     text = (CONFIGURATION / "prometheus.yml").read_text().replace("15s", "1s")
     for port, node in zip((7171, 7271, 7371), cluster.nodes.values(), strict=True):
         text = text.replace(f'"localhost:{port}"', f'"{node.address}"')
     text = text.replace('"localhost:9308"', f'"127.0.0.1:{exporter_port}"')
-    text += f'  - job_name: outbox\n    static_configs: [{{targets: ["127.0.0.1:{relay_port}"]}}]\n'
+    for job, port in ports_by_job.items():
+        text += f'  - job_name: {job}\n    static_configs: [{{targets: ["127.0.0.1:{port}"]}}]\n'
     assert '"localhost' not in text
     (directory / "alerts.yml").write_text(ALERTS)
     (directory / "prometheus.yml").write_text(text)
@@ -348,8 +349,8 @@ async def check_outage(server: Prometheus, cluster: ProcessCluster) -> None:
 @pytest.mark.asyncio(loop_scope="module")
 async def test_panels_and_alerts_follow_a_cluster(prometheus: Programs, tmp_path: Path) -> None:
     cluster = ProcessCluster(tmp_path / "cluster", shim=False, kafka=True)
-    exporter_port, relay_port = free_ports(2)
-    config = configured(cluster, exporter_port, relay_port, tmp_path)
+    exporter_port, relay_port, worker_port = free_ports(3)
+    config = configured(cluster, exporter_port, {"outbox": relay_port, "worker": worker_port}, tmp_path)
     database = str(open_outbox(f"sqlite:///{tmp_path}/db").url)
     # Prometheus starts first, because it waits five seconds before it looks for targets.
     async with (
@@ -362,7 +363,8 @@ async def test_panels_and_alerts_follow_a_cluster(prometheus: Programs, tmp_path
         await check_deploy(server, cluster)
         for node in cluster.nodes.values():
             await connect_unauthenticated(node)
-        await check_series(server, cluster, exporter_port)
+        async with running(cluster, worker_port, "worker", "builtins:id", "--topic", "strict", "--group", "idle"):
+            await check_series(server, cluster, exporter_port)
         await check_pages(cluster, exporter_port, prometheus.promtool)
         await check_values(server, cluster, rows=6)
         assert not await server.query(RESTART_AGE)
