@@ -148,13 +148,25 @@ def test_time_limits_hold_while_a_deserializer_blocks_the_loop(client, topic):
     assert end_of(client, topic) == 1
 
 
-@pytest.mark.slow
-def test_the_guides_logging_handler(client, address, program):
+@pytest.fixture
+def guides_logging_program(address):
     [example] = re.findall(r"```python\n(import logging.*?)```", (ROOT / "docs/guides/client.md").read_text(), re.S)
     example += "\nfor number in range(50):\n    logging.warning('line %d', number)"
+    return example.replace("localhost:7171", address)
+
+
+@pytest.mark.slow
+def test_the_guides_logging_handler(client, program, guides_logging_program):
     client.admin.create_topics(["logs"])
-    assert run(program, example.replace("localhost:7171", address)) == ("", "")
+    assert run(program, guides_logging_program) == ("", "")
     assert [record.value for record in read(client, "logs", 50)] == [b"line %d" % number for number in range(50)]
+
+
+@pytest.mark.slow
+def test_the_guides_logging_handler_reports_lost_lines(program, guides_logging_program):
+    _, errors = run(program, guides_logging_program.replace('"logs"', '"missing-logs"'))
+    assert "the delivery of 50 records failed" in errors and "there is no topic 'missing-logs'" in errors
+    assert "Traceback" not in errors
 
 
 SHIPPER = """
