@@ -321,9 +321,10 @@ def _slow_brokers(cluster: c.DescribeClusterResponse, unhealthy: list[c.Partitio
 def _differences(responses: dict[int, b.DescribeBrokerResponse | FlyqError]) -> list[dict[str, str]]:
     """Return the notices about settings that should be equal on all brokers."""
     brokers = {broker: response for broker, response in responses.items() if not isinstance(response, FlyqError)}
-    notices = []
-    if found := setting_differences(brokers):
-        notices.append(_reason("settings of brokers", codes.SETTINGS_DIFFER, f"{found.observation}; {found.advice}"))
+    notices = [
+        _reason(found.subject, codes.SETTINGS_DIFFER, f"{found.observation}; {found.advice}")
+        for found in setting_differences(brokers)
+    ]
     for issuer, problems in oauth_differences(brokers).items():
         notices += [_reason(f"OAuth issuer {issuer}", codes.OAUTH_DIFFERS, problem) for problem in problems]
     return notices

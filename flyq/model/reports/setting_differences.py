@@ -22,11 +22,17 @@ _BrokersByValue = dict[str, list[str]]
 
 
 class SettingDifferences(NamedTuple):
+    subject: str
     observation: str
     advice: str
 
 
-def setting_differences(brokers: Mapping[int, DescribeBrokerResponse]) -> SettingDifferences | None:
+def setting_differences(brokers: Mapping[int, DescribeBrokerResponse]) -> list[SettingDifferences]:
+    """Describe the settings that differ, and those that are equal only because every broker keeps an earlier value."""
+    return [found for found in (_unequal_settings(brokers), _settings_set_nowhere(brokers)) if found]
+
+
+def _unequal_settings(brokers: Mapping[int, DescribeBrokerResponse]) -> SettingDifferences | None:
     """Describe the settings that should be equal on all brokers but are not, or return None."""
     # Each broker decides itself whether the client may see values, and a change of the ACLs reaches them one by one.
     has_values = all(it.value is not None for response in brokers.values() for it in response.settings.values())
@@ -46,10 +52,10 @@ def setting_differences(brokers: Mapping[int, DescribeBrokerResponse]) -> Settin
         advice += f"; or override the log settings without a restart: `flyq admin configs alter --cluster {options}`"
     if not has_values:
         advice += "; a login with describe_configs on the cluster sees the values"
-    return SettingDifferences(observation, advice)
+    return SettingDifferences("settings of brokers", observation, advice)
 
 
-def settings_set_nowhere(brokers: Mapping[int, DescribeBrokerResponse]) -> SettingDifferences | None:
+def _settings_set_nowhere(brokers: Mapping[int, DescribeBrokerResponse]) -> SettingDifferences | None:
     """Describe the settings that all brokers omit, and for which they keep the same earlier value, or return None."""
     first, *others = [response.settings for response in brokers.values() if response.settings] or [{}]
     kept = [
@@ -58,7 +64,7 @@ def settings_set_nowhere(brokers: Mapping[int, DescribeBrokerResponse]) -> Setti
         if it.inherited and all(key in other and _identity(other[key]) == _identity(it) for other in others)
     ]
     advice = "set it on every broker, to the value in effect or to the default, and restart them one at a time"
-    return SettingDifferences("; ".join(kept), advice) if kept else None
+    return SettingDifferences("settings that no broker sets", "; ".join(kept), advice) if kept else None
 
 
 def oauth_differences(brokers: Mapping[int, DescribeBrokerResponse]) -> dict[str, list[str]]:

@@ -59,7 +59,11 @@ async def test_settings(tmp_path: Path) -> None:
         await cluster.until(are_omissions_named, "the other brokers have taken the retention of broker 2")
         await client.admin.alter_cluster_configs({"segment.ms": "2d"})
         await cluster.nodes[2].stop()
-        assert await observed(cluster) == ["kafka.num_partitions is 1 on broker 1, but 6 on broker 3"]
+        assert await observed(cluster) == [
+            "kafka.num_partitions is 1 on broker 1, but 6 on broker 3",
+            "log.retention_ms is not set (30d is in effect)",
+            "limits.offsets_retention_ms is not set (60d is in effect)",
+        ]
 
 
 async def test_a_clock_that_is_ahead(tmp_path: Path) -> None:

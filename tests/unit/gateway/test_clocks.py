@@ -126,6 +126,16 @@ async def test_differences_leave_the_cluster_healthy() -> None:
     assert health["notices"][0]["reason"].startswith("kafka.num_partitions is 1 on broker 1, 2, but 6 on broker 3; ")
 
 
+async def test_a_value_that_all_brokers_keep_without_setting_it_is_a_notice() -> None:
+    class WithKeptValue(Brokers):
+        def _describe(self, broker, message):
+            return about(wall_ms=NOW, settings={"log.retention_ms": b.SettingInfo("digest", "2592000000", True)})
+
+    health = await get(WithKeptValue({}), "health", lag="1")
+    [notice] = [it for it in health["notices"] if it["code"] == "settings-differ"]
+    assert health["healthy"] and notice["reason"].startswith("log.retention_ms is not set (30d is in effect); ")
+
+
 async def test_brokers_get_a_duration_instead_of_a_time() -> None:
     brokers = Brokers({})
     await get(brokers, "history", last="10")
