@@ -19,6 +19,12 @@ EVENTS = TopicPartition("events", 0)
 TIERED = {"remote.storage.enable": True, "segment.bytes": "64KiB", "local.retention.bytes": 0, "retention.ms": -1}
 
 
+async def failed_requests(node) -> float:
+    found = await samples(node.address, "flyq_remote_failed_requests")
+    assert found
+    return sum(it.value for it in found)
+
+
 async def test_the_history_survives_a_replaced_leader_and_then_expires(tmp_path: Path) -> None:
     (store := tmp_path / "store").mkdir()
     settings = {"FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS": "200", "FLYQ_STORAGE__REMOTE_URL": str(store)}
@@ -46,6 +52,8 @@ async def test_the_history_survives_a_replaced_leader_and_then_expires(tmp_path:
             await admin.create_topics({"events": {"configs": TIERED}})
         await cluster.nodes[3].stop()
         await cluster.start([cluster.nodes[3]])
+        # If broker 3 has handled the refused request, the others have missed the marker that it wrote to its own store.
+        earlier_failures = {node.address: await failed_requests(node) for node in cluster.nodes.values()}
 
         await admin.create_topics({"events": {"num_partitions": 1, "configs": TIERED}})
         await cluster.in_sync()
@@ -54,6 +62,7 @@ async def test_the_history_survives_a_replaced_leader_and_then_expires(tmp_path:
         await leader.kill()
         leader.wipe()
         await cluster.start([leader])
+        earlier_failures[leader.address] = 0
         await cluster.in_sync()
         await write()
         start, _, records = await contents(client, "events")
@@ -70,6 +79,6 @@ async def test_the_history_survives_a_replaced_leader_and_then_expires(tmp_path:
 
         # The conditions of the alert FlyqRemoteStoreFailing are false.
         for node in cluster.nodes.values():
-            found = await samples(node.address, "flyq_remote_failed_requests", "flyq_health_problems")
-            assert {it.value for it in found if it.name == "flyq_remote_failed_requests_total"} == {0}
+            assert await failed_requests(node) == earlier_failures[node.address]
+            found = await samples(node.address, "flyq_health_problems")
             assert "remote-store" not in [it.labels.get("code") for it in found]
