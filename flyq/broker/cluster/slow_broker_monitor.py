@@ -138,8 +138,7 @@ class SlowBrokerMonitor:
                 report_at = max(report_at + REPORT_SECONDS, now + REPORT_SECONDS / 2)
                 self._report(shared, now)
                 self._check(now)
-            if self._node.is_leader():
-                self._act(shared.image, now)
+            self._act(shared.image, now)
 
     def _readmit(self, driver: ReplicationDriver, now: float) -> None:
         driver.readmit(self._stops.brokers(driver.shared.image), self._suspensions.cancelled(now))
@@ -183,6 +182,9 @@ class SlowBrokerMonitor:
             _log.info("broker %d is no longer slow", broker)
 
     def _act(self, image: MetadataImage, now: float) -> None:
+        if not self._node.is_leader():
+            self._demoter.record_following(now)
+            return
         if (moved_to := self.detector.delay_moved_to(now)) is not None and self._demoter.back_off(image, now):
             _log.warning("automatic demotion is suspended, because it only moved the delay to broker %d", moved_to)
         slow = self.detector.slow if self._context.auto_demote else {}

@@ -90,6 +90,8 @@ class MonitoredNode(Node):
                 world.propose(self.id, command)
             if (successor := self.demoter.successor(self.image, self.successors(), now)) is not None:
                 self.raft_event(TransferRequest(successor))
+        else:
+            self.demoter.record_following(now)
 
 
 class SlowBrokerRun:

@@ -27,6 +27,10 @@ def test_automatic_demotion_is_no_worse_than_doing_nothing(name):
     assert run_scenario(name, FIRST).counts["acked"]
 
 
+def test_a_demoted_broker_that_wins_the_election_completes_the_failover():
+    assert run_scenario("network of 3, with a kill", 2745285532).counts["acked"]
+
+
 def test_arbitrary_demotions_break_no_invariant():
     runs = (run_seed(seed, moves=True, disks=True, demotions=True) for seed in range(FIRST, FIRST + 20))
     assert any(world.counts["demoted"] for world in runs)

@@ -37,6 +37,16 @@ def test_a_controller_hands_over_its_role_only_if_it_is_demoted():
     node.begin_transfer.assert_called_once_with(2)
 
 
+def test_a_demoted_broker_does_not_hand_over_right_after_its_election():
+    cluster, node = MetadataCluster(), Mock(successors=lambda: [2, 3])
+    cluster.do(DemoteBroker(1, True))
+    monitor = monitor_of(False, node, cluster.do)
+    for now, is_leader, transfers in [(0, False, 0), (1, True, 0), (5, True, 1)]:
+        node.is_leader.return_value = is_leader
+        monitor._act(cluster.image, now)
+        assert node.begin_transfer.call_count == transfers
+
+
 def test_a_controller_ends_its_mark_once_the_delay_has_moved(caplog):
     cluster = MetadataCluster()
     monitor = monitor_of(True, Mock(successors=list), cluster.do)

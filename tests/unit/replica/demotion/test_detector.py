@@ -339,6 +339,14 @@ def test_a_demoted_controller_hands_over_to_a_healthy_voter_at_intervals():
     assert [demoter.successor(cluster.image, [2, 3], now) for now in (0, 4, 5)] == [3, None, 3]
 
 
+def test_a_demoted_broker_that_was_just_elected_keeps_the_role_for_the_failover():
+    controller = Controller()
+    cluster, demoter = controller.cluster, controller.demoter
+    cluster.do(c.DemoteBroker(1, True))
+    demoter.record_following(10)
+    assert [demoter.successor(cluster.image, [2, 3], now) for now in (10, 14, 15)] == [None, None, 2]
+
+
 def test_a_command_is_repeated_only_after_a_pause():
     controller, slow = Controller(), {3: SlowBroker("disk", True)}
     image, demoter = controller.cluster.image, controller.demoter
