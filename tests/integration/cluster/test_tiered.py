@@ -54,6 +54,7 @@ async def test_the_history_survives_a_replaced_leader_and_then_expires(tmp_path:
         await cluster.start([cluster.nodes[3]])
         # If broker 3 has handled the refused request, the others have missed the marker that it wrote to its own store.
         earlier_failures = {node.address: await failed_requests(node) for node in cluster.nodes.values()}
+        assert max(earlier_failures.values()) == (1 if (tmp_path / "markers").exists() else 0)
 
         await admin.create_topics({"events": {"num_partitions": 1, "configs": TIERED}})
         await cluster.in_sync()
