@@ -1,7 +1,6 @@
 """Clusters that start from copies of the live cluster's data directories, and share its backup location."""
 
 import contextlib
-import shutil
 import time
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from flyq.client.backup.remote import Remote
 from flyq.client.backup.retention import Retention
 from flyq.host.os_filesystem import OsFileSystem
 from tests.support.backup.backups import contents, produce
+from tests.support.storage.running_copy import copy_running
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +59,7 @@ class Site:
             await produce(live, "a")
             for _ in range(3):
                 await live.admin.create_backup(self.path, keep=3)
-            shutil.copytree(self.root / "live", self.root / "copy", ignore=shutil.ignore_patterns("ballast", "*.tmp"))
+            copy_running(self.root / "live", self.root / "copy", "ballast")
             return await self.confirmed(live)
 
     async def confirmed(self, client):

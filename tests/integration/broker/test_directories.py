@@ -21,6 +21,7 @@ from flyq.model import limits
 from flyq.model.errors import CorruptState, PartitionOffline
 from flyq.model.index_fields import MAX_FIELD_TEXT
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name
+from tests.support.storage.running_copy import copy_running
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -174,7 +175,7 @@ async def roll_back_metadata(data: Path, current: Path) -> None:
     """Leave `data` with a `raft/` that has the topic `old` but not `new`, and move the real one to `current`."""
     async with running(data) as (_, client):
         await create(client, "old")
-        shutil.copytree(data / "raft", data / "copy")
+        copy_running(data / "raft", data / "copy")
         await create(client, "new")
     (data / "raft").rename(current)
     (data / "copy").rename(data / "raft")

@@ -1,7 +1,6 @@
 """A replica that moved away is deleted only if it cannot be the last copy of its records (A11)."""
 
 import asyncio
-import shutil
 
 import pytest
 from msgspec.structs import force_setattr
@@ -16,6 +15,7 @@ from flyq.storage.datadir.peer_digests import write_peer_digests
 from flyq.storage.datadir.set_aside import find_tails
 from flyq.storage.manager import LogManager
 from tests.support.replica.manager import Moving, append
+from tests.support.storage.running_copy import copy_running
 from tests.support.timeouts import LONG_SECONDS
 
 
@@ -43,7 +43,7 @@ async def cluster(tmp_path, monkeypatch):
     made, other = Removed(tmp_path / "removed"), Moving(tmp_path / "leader")
     async with made.running() as manager:
         await append(manager.get(made.id), b"first")
-        shutil.copytree(made.directory, other.directory)
+        copy_running(made.directory, other.directory)
         await append(manager.get(made.id), b"second")
     restarts = PeerRestarts(1)
     restarts.accept(made.image, made.image.partition(made.id), 1)
