@@ -1,21 +1,18 @@
-"""Protobuf payloads. Each begins with its *message indexes*: the path to its type among the file's nested messages."""
+"""Protobuf payloads: message indexes, and then one message."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from copy import copy
 from functools import cache
-from io import BytesIO
 from typing import Any, Self
 
-from fastavro import schemaless_reader, schemaless_writer
-from google.protobuf import descriptor_pb2, json_format, message_factory
+from google.protobuf import json_format, message_factory
 from google.protobuf.message import Message
 
 from flyq.model.errors import UsageError
 from flyq.schema.payloads.base import Payloads
+from flyq.schema.payloads.message_indexes import MessageIndexes
 
-_MAX_NESTING = 100
 _MAX_FIELD_SLOTS = 2**26
 """Two bytes can stand for a message with any number of fields, for which the library allocates memory."""
 _MAX_DEFAULT_FIELDS = 2**21
@@ -26,21 +23,14 @@ class ProtobufPayloads(Payloads):
 
     def __init__(self, schema: Any) -> None:
         self.file = file = schema.file
-        # `message_types_by_name` does not promise the order of the file.
-        declared = descriptor_pb2.FileDescriptorProto.FromString(file.serialized_pb).message_type
-        self.types = dict(_message_types(declared, file.message_types_by_name, ()))
-        """The message descriptors, by their indexes."""
-        self._indexes = {kind.full_name: _write_indexes(path) for path, kind in self.types.items()}
+        self._indexes = MessageIndexes(schema)
         self._class_of = cache(message_factory.GetMessageClass)
-        self._dict_path: tuple[int, ...] = (0,)
+        self._dict_type = next(iter(self._indexes.types.values()), None)
         self._widest = _most_fields(file)
 
     def split(self, payload: bytes) -> tuple[Any, bytes]:
         """Return the descriptor of the payload's type, and the message's bytes."""
-        path, size = ((0,), 1) if payload[:1] == b"\0" else _read_indexes(payload)
-        if path not in self.types:
-            raise ValueError(f"the schema has no message with the indexes {list(path)}")
-        return self.types[path], payload[size:]
+        return self._indexes.split(payload)
 
     def decode(self, payload: bytes) -> Any:
         kind, body = self.split(payload)
@@ -50,23 +40,22 @@ class ProtobufPayloads(Payloads):
         if not isinstance(value, Message):
             if not isinstance(value, dict):
                 raise TypeError(f"expected an object with the message's fields, not {type(value).__name__}")
-            if not self.types:
+            if self._dict_type is None:
                 raise ValueError("the schema has no message")
-            empty = self._class_of(self.types[self._dict_path])()
+            empty = self._class_of(self._dict_type)()
             value = json_format.ParseDict(value, empty, descriptor_pool=self.file.pool)
-        if (indexes := self._indexes.get(value.DESCRIPTOR.full_name)) is None:
-            raise TypeError(f"the schema has no message {value.DESCRIPTOR.full_name}")
+        indexes = self._indexes.prefix(value.DESCRIPTOR.full_name)
         # Equal keys must have equal bytes.
         return indexes + bytes(value.SerializeToString(deterministic=True))
 
     def of_message(self, name: str) -> Self:
         """Return a copy that writes dicts as the message with this name. Raises `UsageError`."""
-        for path, kind in self.types.items():
+        for kind in self._indexes.types.values():
             if name in (kind.full_name, kind.full_name.removeprefix(f"{self.file.package}.")):
                 chosen = copy(self)
-                chosen._dict_path = path
+                chosen._dict_type = kind
                 return chosen
-        raise UsageError(f"the schema has no message {name}; it has {', '.join(list(self._indexes)[:20])}")
+        raise UsageError(f"the schema has no message {name}; it has {', '.join(list(self._indexes.types)[:20])}")
 
     def to_dict(self, message: Message) -> Any:
         """Use Protobuf's JSON form, but with the schema's field names, default values and unquoted integers."""
@@ -90,14 +79,6 @@ class ProtobufPayloads(Payloads):
         return self.encode(document)
 
 
-def _message_types(declared: Any, by_name: Any, parent: tuple[int, ...]) -> Iterator[tuple[tuple[int, ...], Any]]:
-    for index, each in enumerate(declared):
-        if not each.options.map_entry:  # protoc adds such a message for each map, and Confluent counts it
-            kind, path = by_name[each.name], (*parent, index)
-            yield path, kind
-            yield from _message_types(each.nested_type, kind.nested_types_by_name, path)
-
-
 def _most_fields(file: Any) -> int:
     """Return the number of fields in the widest message that the file's messages can contain."""
     seen, pending = set(), list(file.message_types_by_name.values())
@@ -115,22 +96,3 @@ def _count_fields(message: Any) -> int:
             items = [value] if isinstance(value, Message) else value.values() if hasattr(value, "values") else value
             count += sum(_count_fields(item) for item in items if isinstance(item, Message))
     return count
-
-
-# The indexes and their number are zigzag varints, like Avro's integers.
-
-
-def _read_indexes(payload: bytes) -> tuple[tuple[int, ...], int]:
-    stream = BytesIO(payload)
-    count: Any = schemaless_reader(stream, "int")
-    if not 0 < count <= _MAX_NESTING:
-        raise ValueError("the payload does not begin with Protobuf message indexes")
-    path: tuple[Any, ...] = tuple(schemaless_reader(stream, "int") for _ in range(count))
-    return path, stream.tell()
-
-
-def _write_indexes(path: tuple[int, ...]) -> bytes:
-    stream = BytesIO()
-    for number in (0,) if path == (0,) else (len(path), *path):
-        schemaless_writer(stream, "int", number)
-    return stream.getvalue()
