@@ -1,3 +1,3 @@
 """The version, alone in a module so that the build reads it without importing anything."""
 
-__version__ = "0.12.0"
+__version__ = "0.13.0"

@@ -20,6 +20,7 @@ ENTRIES = {
     "0.9.0": 7,
     "0.10.0": 7,
     "0.11.0": 48,
+    "0.12.0": 31,
 }
 """The list items of each released section. Add a release's count when it is made, and never raise it."""
 SECTIONS = dict(

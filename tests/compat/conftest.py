@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
+from flyq.model.releases import OLDEST_RELEASE
 from tests.compat.versions import PREVIOUS, RELEASES, Version, shared_release
 from tests.support.plugins.once import BuildOnce
 
@@ -23,5 +24,11 @@ def release(request: pytest.FixtureRequest, extract: Callable[[str], Version], m
 
 @pytest.fixture
 def previous(extract: Callable[[str], Version]) -> Version:
-    """The only release whose brokers and clients run beside those of the working tree."""
+    """The release from which a rolling upgrade starts."""
     return extract(PREVIOUS)
+
+
+@pytest.fixture
+def oldest(extract: Callable[[str], Version]) -> Version:
+    """The oldest release whose brokers and clients are accepted. It can have a low feature level, and no registry."""
+    return extract(OLDEST_RELEASE)

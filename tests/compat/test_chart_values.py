@@ -125,8 +125,11 @@ STANDBY: dict[str, Any] = {
     "config": {"broker": {"follower_reads": True}, "oauth": {"sso": PROVIDER | {"allow_unverified_email": True}}},
     "backup": CHANGED["backup"] | {"standbySchedule": "*/5 * * * *"},
 }
-REMOVED = [".apply.raiseFeatureLevel", ".config.broker.initial_feature_level", ".config.oauth.*.refuse_administrators"]
-"""The changelog has an upgrade step for each."""
+SCHEMAS: dict[str, Any] = {
+    "apply": {
+        "content": {"schemas": {"orders-value": {"type": "avro", "schema": '"string"', "compatibility": "FULL"}}}
+    },
+}
 TYPE_OF_KEYWORD = {"items": "array", "maxLength": "string"}
 
 
@@ -172,7 +175,7 @@ def is_as_wide(keyword: str, old: Any, new: Any) -> bool:
 
 
 def test_the_schema_accepts_all_released_values(previous: Version) -> None:
-    assert sorted(restrictions(schema(previous), schema(CURRENT))) == REMOVED
+    assert sorted(restrictions(schema(previous), schema(CURRENT))) == []
 
 
 def test_a_stricter_schema_is_detected(previous: Version) -> None:
@@ -205,8 +208,8 @@ def contains(new: Any, old: Any) -> bool:
 @pytest.mark.privileged
 @pytest.mark.parametrize(
     "values",
-    [{}, {"replicas": 1}, CHANGED, ALTERNATIVES, CHANGED | FURTHER, SETTINGS, STANDBY],
-    ids=["default", "single", "changed", "alternatives", "further", "settings", "standby"],
+    [{}, {"replicas": 1}, CHANGED, ALTERNATIVES, CHANGED | FURTHER, SETTINGS, STANDBY, SCHEMAS],
+    ids=["default", "single", "changed", "alternatives", "further", "settings", "standby", "schemas"],
 )
 def test_released_values_render_the_same_objects(previous: Version, values: dict[str, Any]) -> None:
     assert_same_objects(previous, values)
@@ -255,9 +258,7 @@ def test_the_current_image_reads_the_settings_of_the_released_chart(previous: Ve
 def test_an_upgrade_that_reuses_the_released_defaults_gets_the_new_ones(previous: Version, tmp_path: Path) -> None:
     reusing = shutil.copytree(chart(CURRENT), tmp_path / "flyq")
     shutil.copy(f"{chart(previous)}/values.yaml", reusing)
-    assert "raiseFeatureLevel" in template(CHANGED, chart=str(reusing)).stderr
-    with_upgrade_step = CHANGED | {"apply": CHANGED["apply"] | {"raiseFeatureLevel": None}}
-    assert render(with_upgrade_step, chart=str(reusing)) == render(CHANGED)
+    assert render(CHANGED, chart=str(reusing)) == render(CHANGED)
 
 
 @on_releases(*TRANSACTION_RELEASES)

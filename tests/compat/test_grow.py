@@ -58,7 +58,7 @@ async def test_three_to_five(release: Version, tmp_path: Path) -> None:
 
 
 async def test_the_voters_change_during_a_rolling_upgrade(previous: Version, tmp_path: Path) -> None:
-    async with deploy(previous, tmp_path / "new", "cluster", at_lowest_level=True) as cluster:
+    async with deploy(previous, tmp_path / "new", "cluster") as cluster:
         await previous.run("application", "populate", cluster.directory)
         before, (one, two, _) = await dump(previous, cluster), cluster.nodes.values()
         await replace(cluster, CURRENT, one, two)

@@ -1,4 +1,4 @@
-"""Clusters and clients from before the previous release: a broker raises the level or says what it waits for (M9)."""
+"""Clusters and clients that are too old: a broker raises the level or says what it waits for (M9)."""
 
 import asyncio
 import subprocess
@@ -6,16 +6,16 @@ import subprocess
 import pytest
 
 from flyq.model.feature_levels import BASE_LEVEL
-from flyq.model.releases import OLDEST_RELEASE, UPGRADE_PROCEDURE
+from flyq.model.releases import OLDEST_RELEASE, UPGRADE_PROCEDURE, is_too_old
 from tests.compat.checks import assert_healthy, dump, feature_level
 from tests.compat.deployment import deploy, launch, replace, start
-from tests.compat.versions import CURRENT, PREVIOUS, RELEASES, TIMEOUT, on_releases
+from tests.compat.versions import CURRENT, RELEASES, TIMEOUT, on_releases
 from tests.support.backup.backups import produce
 
 pytestmark = pytest.mark.slow
 
 FENCING = "fencing this broker until the feature level is raised"
-TOO_OLD = [name for name in RELEASES if name != PREVIOUS]
+TOO_OLD = list(RELEASES)[: list(RELEASES).index(OLDEST_RELEASE)]
 EACH_THAT_IS_TOO_OLD = on_releases(
     TOO_OLD[0], *(pytest.param(name, marks=pytest.mark.heavy) for name in TOO_OLD[1:-1]), TOO_OLD[-1]
 )
@@ -47,12 +47,12 @@ async def has_no_groups(client):
     return not await client.admin.list_groups()
 
 
-def test_the_oldest_supported_release_is_the_one_that_is_tested():
-    assert OLDEST_RELEASE == PREVIOUS
+def test_only_the_releases_before_the_oldest_accepted_one_are_refused():
+    assert list(filter(is_too_old, RELEASES)) == TOO_OLD
 
 
 @on_releases(pytest.param("0.1.0", marks=pytest.mark.heavy), "0.8.0")
-async def test_a_broker_that_skipped_a_release_waits_and_can_go_through_it(release, previous, tmp_path):
+async def test_a_broker_that_skipped_a_release_waits_and_can_go_through_it(release, oldest, tmp_path):
     async with deploy(release, tmp_path, "cluster") as cluster:
         await release.run("application", "populate", tmp_path)
         before, level = await dump(release, cluster), await feature_level(cluster)
@@ -69,9 +69,9 @@ async def test_a_broker_that_skipped_a_release_waits_and_can_go_through_it(relea
         assert await feature_level(cluster) == level
 
         assert await one.stop() == 0
-        await start(previous, one)
+        await start(oldest, one)
         await cluster.in_sync()
-        await replace(cluster, previous, two, three)
+        await replace(cluster, oldest, two, three)
         await replace(cluster, CURRENT, one)
         assert await feature_level(cluster) == BASE_LEVEL
         assert await dump(CURRENT, cluster) == before

@@ -1,4 +1,4 @@
-"""The schema registry while a broker of the previous release leads its topic."""
+"""The schema registry while a broker without one leads its topic."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from tests.support.registry import Registry, framed, record
 
 
 @pytest.mark.slow
-async def test_a_write_that_an_old_leader_accepted_stops_registrations(previous: Version, tmp_path: Path) -> None:
+async def test_a_write_that_an_old_leader_accepted_stops_registrations(oldest: Version, tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path / "cluster", shim=False) as cluster:
         first = await Registry(cluster.nodes[1].address).register("ours", record("ours"))
         old = await cluster.leader("_schemas")
         registry, client = Registry(cluster.others(old)[0].address), await cluster.client()
-        await replace(cluster, previous, old)
+        await replace(cluster, oldest, old)
         await cluster.in_sync()
         await client.admin.elect_leaders([TopicPartition("_schemas", 0)])
         await cluster.leader("_schemas", excluding=cluster.others(old))
@@ -43,14 +43,14 @@ async def test_a_write_that_an_old_leader_accepted_stops_registrations(previous:
 
 
 @pytest.mark.heavy
-async def test_an_old_broker_neither_validates_nor_hides_records(previous: Version, tmp_path: Path, caplog) -> None:
+async def test_an_old_broker_neither_validates_nor_hides_records(oldest: Version, tmp_path: Path, caplog) -> None:
     async with ProcessCluster(tmp_path / "cluster", shim=False) as cluster:
         value = framed(await Registry(cluster.nodes[1].address).register("t-value", record("a")))
         new = await cluster.leader("_schemas")
         client = await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": 3, "configs": {"index.secondary": "json:a"}}})
         old = cluster.others(new)[0]
-        await replace(cluster, previous, old)
+        await replace(cluster, oldest, old)
         await cluster.in_sync()
         await client.admin.elect_leaders([TopicPartition("t", number) for number in range(3)])
         await cluster.until(lambda: _leads(cluster, old), "the old broker leads")

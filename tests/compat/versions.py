@@ -37,6 +37,7 @@ RELEASES = {
     "0.9.0": "8d80ce182f221215ae84a445e5b61c9157ce7060",
     "0.10.0": "61d818664d2c2bed5cbc9f48bf3fe24ca4afe2c8",
     "0.11.0": "330e6c1db26560c006909853ea5350d11c68ffad",
+    "0.12.0": "bbcce8fb969eb254c555b4c785b6e5efe126fdc6",
 }
 PREVIOUS = list(RELEASES)[-1]
 """The release from which a rolling upgrade works."""
