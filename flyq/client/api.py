@@ -499,8 +499,8 @@ class Client:
     ) -> AsyncIterator[ConsumerBatch[K, V]]:
         """Read the records that are stored when the iteration starts, and then stop. No group is used.
 
-        If compaction replaces unread records meanwhile, the read continues to their replacements, so that every key
-        appears.
+        The read first waits for the transactions that are open in its partitions. If compaction replaces unread records
+        meanwhile, the read continues to their replacements, so that every key appears.
 
         Args:
             *topics: Topic names, or a list of them.

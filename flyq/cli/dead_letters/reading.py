@@ -11,7 +11,7 @@ from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.dead_letters.letter import Letter
 from flyq.cli.dead_letters.plan import PartitionPlan
 from flyq.cli.dead_letters.replays import LetterSummary, needing_content
-from flyq.client.consumer.bounded import BoundedRead
+from flyq.client.consumer.bounded import BoundedRead, current_ends
 from flyq.client.records import ConsumerRecord
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled, fingerprint
 from flyq.model.errors import OffsetOutOfRange, UnknownGroup, UnknownPartition, UnknownTopic
@@ -59,7 +59,7 @@ async def scan(
     tps = await find_partitions(client, [topic], None, regex=False)
     stored, plans = await stored_state(client, tps), []
     async with _reader(client) as consumer:
-        starts, ends = await consumer.beginning_offsets(tps), await consumer.end_offsets(tps)
+        ends, starts = await current_ends(consumer, tps, _warn), await consumer.beginning_offsets(tps)
         for tp in tps:
             start = max(starts[tp], stored[tp].offset)
             plans.append(plan := PartitionPlan(tp, stored[tp], start))

@@ -53,7 +53,10 @@ class _Run(NamedTuple):
 
 
 class BlockSender:
-    """Sends records in order, to `partition` or, with `keep_partitions`, to the partition that each one names."""
+    """Sends records in order, to `partition` or to the partition that each one names.
+
+    A record's key takes precedence over the partition that it names, except with `keep_partitions`.
+    """
 
     def __init__(
         self,
@@ -97,11 +100,14 @@ class BlockSender:
 
     def _destinations(self, block: Block) -> Iterator[tuple[int | None, int]]:
         """For each series of records with the same `partition` argument, yield that argument and the end index."""
-        if not self._keep_partitions:
+        if not block.partitions:
             yield self._partition, len(block.records)
             return
         stop = 0
-        for partition, same in groupby(block.partitions.values()):
+        for partition, same in groupby(
+            block.partitions.get(index) if self._keep_partitions or record.key is None else None
+            for index, record in enumerate(block.records)
+        ):
             stop += len(list(same))
             yield partition, stop
 

@@ -6,6 +6,8 @@ transaction markers and compaction leave offsets without records. Neither can an
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
@@ -27,6 +29,8 @@ _POLL_MS = 100
 """Polls are short, because one does not return when a position passes offsets without records."""
 _MAX_POLL_TURNS = 32
 """Bounds the memory of a poll's result. The prefetch buffer does not, because it holds compressed batches."""
+_RECHECK_SECONDS = 0.1
+_SILENT_RECHECKS = 30
 
 
 class TimeRange(NamedTuple):
@@ -152,12 +156,23 @@ async def read_to_end(
 
 
 async def current_ends(consumer: Consumer, tps: Sequence[TopicPartition], warn: Warn) -> _Offsets:
-    """Return the end offsets, and warn if an open transaction keeps stored records beyond them."""
-    # The high watermarks come first, so that a write between the two requests does not look like a transaction.
-    stored = await list_offsets(consumer._cluster, dict.fromkeys(tps, AT_LATEST), read_uncommitted=True)
-    raise_first_error(stored)
-    ends = await consumer.end_offsets(tps)
-    if held := [tp for tp, high in stored.items() if not isinstance(high, FlyqError) and ends[tp] < high.offset]:
-        others = f" (and in {len(held) - 1} more partitions)" if held[1:] else ""
-        warn(f"a transaction is open in {held[0]} at offset {ends[held[0]]}{others}; later records are not read")
+    """Return end offsets that cover every stored record. Waits for the open transactions that hide such records.
+
+    The brokers abort a transaction at its timeout, which limits the wait.
+    """
+    wanted: _Offsets = {}
+    for attempt in itertools.count():
+        # The high watermarks come first, so that a write between the two requests does not look like a transaction.
+        stored = await list_offsets(consumer._cluster, dict.fromkeys(tps, AT_LATEST), read_uncommitted=True)
+        raise_first_error(stored)
+        for tp, high in stored.items():
+            if not isinstance(high, FlyqError):  # a later one is lower only if the log was truncated or replaced
+                wanted[tp] = min(high.offset, wanted.get(tp, high.offset))
+        ends = await consumer.end_offsets(tps)
+        held = [tp for tp in tps if ends[tp] < wanted[tp]]
+        if not held:
+            break
+        if attempt == _SILENT_RECHECKS:
+            warn(f"waiting for the end of the transaction that is open in {held[0]} at offset {ends[held[0]]}")
+        await asyncio.sleep(_RECHECK_SECONDS)
     return ends

@@ -1,5 +1,9 @@
 """Time ranges of `flyq consume`."""
 
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from flyq import Message, sync
@@ -45,9 +49,24 @@ def test_conflicting_options(flyq, options):
     assert code == 2 and "--since" in err
 
 
-def test_an_open_transaction_is_reported(flyq, address, topic):
-    with sync.connect(address) as client, client.producer(transactional_id="a") as producer, producer.transaction():
-        producer.send_and_wait(topic, b"open")
-        for options in (["--since", "1h"], ["-o", "start", "-e"]):
-            code, out, err = flyq("consume", topic, *options)
-            assert (code, out, err.count("a transaction is open")) == (0, b"", 1)
+@pytest.mark.parametrize("options", ["--since 1h", "-o start -e", "-o @1h:0s", "-g readers -e", "--where key=k"])
+def test_a_read_to_the_end_waits_for_an_open_transaction(flyq, address, topic, options, monkeypatch):
+    assert flyq("admin", "configs", "alter", topic, "-c", "index.secondary=key", "-y").code == 0
+    monkeypatch.setattr("flyq.client.consumer.bounded._SILENT_RECHECKS", 1)
+    is_open, is_awaited = threading.Event(), threading.Event()
+    monkeypatch.setattr("flyq.cli.consume.command._warn", lambda text: "waiting for" in text and is_awaited.set())
+
+    def transact():
+        with client.producer(transactional_id=topic) as producer, producer.transaction():
+            producer.send_and_wait(topic, b"open", key=b"k", timestamp=earlier)
+            with client.producer() as other:
+                other.send(topic, b"later", key=b"k", timestamp=earlier)
+            is_open.set()
+            assert is_awaited.wait(20)
+
+    earlier = int(time.time() - 60) * 1000
+    with sync.connect(address) as client, ThreadPoolExecutor() as pool:
+        writing = pool.submit(transact)
+        assert is_open.wait(20)
+        assert flyq("consume", topic, *options.split()) == (0, b"open\nlater\n", "")
+        writing.result()

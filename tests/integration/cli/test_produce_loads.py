@@ -1,6 +1,7 @@
 """What `flyq produce` says about a load that the topic changes, or that ends early."""
 
 import json
+import random
 import signal
 import time
 
@@ -51,6 +52,26 @@ def test_only_keys_that_move_cause_a_warning(flyq, topic):
     assert (done.code, done.err.count("--keep-partitions")) == (0, 1)
     for lines in (flyq("consume", topic, "-o", "start", "-e", "-f", "json").out, dump(key=None)):
         assert flyq("produce", topic, "-f", "json", stdin=lines) == (0, b"", "")
+
+
+@pytest.mark.parametrize("options", [[], ["--partitioner", "kafka-murmur2"]])
+def test_a_dumped_partition_without_keys_keeps_its_order(flyq, topic, options):
+    sources = random.Random(1).choices([0, 1, 5, "keyed"], k=40)
+    lines = b"".join(
+        dump(6, value=f"{source}:{number}", **({} if source == "keyed" else {"key": None, "partition": source}))
+        for number, source in enumerate(sources)
+    )
+    assert flyq("produce", topic, "-f", "json", *options, stdin=lines).code == 0
+    stored = flyq("consume", topic, "-o", "start", "-e", "-f", "%p:%v\\n").out.decode().split()
+    for source in (0, 1, 5):
+        expected = [f"{source % 3}:{source}:{n}" for n, each in enumerate(sources) if each == source for _ in range(6)]
+        assert [line for line in stored if line.split(":")[1] == str(source)] == expected
+
+
+def test_round_robin_spreads_a_dump(flyq, topic):
+    lines = dump(key=None, partition=0)
+    assert flyq("produce", topic, "-f", "json", "--partitioner", "round-robin", stdin=lines).code == 0
+    assert set(flyq("consume", topic, "-o", "start", "-e", "-f", "%p\\n").out.split()) == {b"0", b"1", b"2"}
 
 
 @pytest.mark.parametrize("fields", [{}, {"key": None}, {"offset": None}])

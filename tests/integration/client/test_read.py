@@ -1,6 +1,8 @@
 """`Client.read` of both clients."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import UTC, date, datetime
 
 import pytest
@@ -14,6 +16,7 @@ from flyq.records.builder import encode_batch, hole_batch
 from flyq.testing import FlyqBroker
 from tests.support.clients.fake_broker import FakeBroker
 from tests.support.timeouts import HANG_SECONDS
+from tests.support.waiting import block_until
 
 T0 = TopicPartition("t", 0)
 KEEP = {"retention.ms": -1}
@@ -152,12 +155,24 @@ def test_transactions(client, reader, caplog):
         with pytest.raises(ZeroDivisionError), producer.transaction():
             for partition in (0, 1):
                 producer.send_and_wait("t", b"aborted", partition=partition)
-            assert values(reader.read("t")) == [b"committed"]
             assert len(values(reader.read("t", isolation_level="read_uncommitted"))) == 3
-            [warning] = caplog.messages
-            assert "a transaction is open in t-0 at offset 2" in warning
             raise ZeroDivisionError
     assert values(reader.read("t")) == [b"committed"]
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_a_read_waits_for_the_transaction_that_hides_stored_records(client, reader, caplog, monkeypatch, commits):
+    monkeypatch.setattr("flyq.client.consumer.bounded._SILENT_RECHECKS", 1)
+    with client.producer(transactional_id="writer") as producer, ThreadPoolExecutor() as pool:
+        with suppress(ZeroDivisionError), producer.transaction():
+            producer.send_and_wait("t", b"first", partition=0)
+            write(client, [b"stored"])
+            reading = pool.submit(lambda: values(reader.read("t")))
+            block_until(lambda: "the transaction that is open in t-0 at offset 0" in caplog.text)
+            producer.send_and_wait("t", b"last", partition=0)
+            if not commits:
+                raise ZeroDivisionError
+        assert reading.result() == ([b"first", b"stored", b"last"] if commits else [b"stored"])
 
 
 def test_an_undecodable_record_follows_the_earlier_ones(client, reader):
