@@ -227,9 +227,10 @@ def schema(
         UsageError: An argument is invalid, or the extra is not installed.
         InvalidSchema: `definition` is invalid.
     """
-    from flyq.schema import derive, models
+    from flyq.schema import models
     from flyq.schema.codec import own_schema
     from flyq.schema.formats.parsing import missing_extra
+    from flyq.schema.model_classes import is_message_class
 
     try:
         import_module("fastavro")
@@ -241,7 +242,7 @@ def schema(
         raise UsageError("subject and registry must be strings, and ssl needs registry")
     if model is Any or model is dict:
         model, objects = Any, models.Plain()
-    elif derive.is_message_class(model):
+    elif is_message_class(model):
         objects = models.Messages(model)
     elif isinstance(model, type):
         as_json: Codec[Any] = json(model)

@@ -12,7 +12,8 @@ from flyq.model.errors import InvalidSchema, UsageError
 from flyq.model.inputs.text import decode_text
 from flyq.model.limits import MAX_SCHEMA_BYTES
 from flyq.schema.definition import Definition, SchemaType
-from flyq.schema.derive import definition_of, is_message_class
+from flyq.schema.derive import definition_of
+from flyq.schema.model_classes import is_message_class
 from flyq.schema.payloads.base import Payloads
 from flyq.schema.payloads.loading import load
 
@@ -21,12 +22,16 @@ _TYPES_BY_SUFFIX = {".avsc": SchemaType.AVRO, ".proto": SchemaType.PROTOBUF, ".j
 
 @dataclass(frozen=True)
 class OwnSchema:
-    """The schema that a codec writes. `file` is the descriptor of a generated Protobuf class."""
+    """The schema that a codec writes.
+
+    `file` is the descriptor of a generated Protobuf class, and `notes` explain the unusual types of a derived schema.
+    """
 
     definition: Definition
     payloads: Payloads
     is_derived: bool
     file: Any = None
+    notes: tuple[str, ...] = ()
 
 
 def own_schema(model: Any, format: str | None, definition: Any) -> OwnSchema | UsageError | None:
@@ -44,9 +49,10 @@ def own_schema(model: Any, format: str | None, definition: Any) -> OwnSchema | U
             raise UsageError("format needs a model or a definition; without them, the registry's schema decides")
         return None
     file = model.DESCRIPTOR.file if is_message_class(model) else None
+    notes: list[str] = []
     try:
-        derived = definition_of(model, kind or (SchemaType.AVRO if file is None else SchemaType.PROTOBUF))
-        return OwnSchema(derived, load(derived), is_derived=True, file=file)
+        derived = definition_of(model, kind or (SchemaType.AVRO if file is None else SchemaType.PROTOBUF), notes)
+        return OwnSchema(derived, load(derived), is_derived=True, file=file, notes=tuple(dict.fromkeys(notes)))
     except (UsageError, InvalidSchema) as error:
         return UsageError(error.message)
 

@@ -2,46 +2,61 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
+from uuid import UUID
 
 import msgspec
 
 from flyq.records.codec_checks import check_round_trip, pydantic_validator
 from flyq.records.dropped_fields import DroppedFields
 from flyq.records.scalars import plain_scalar
-from flyq.schema import unions
+from flyq.schema import json_text, unions
 from flyq.schema.definition import SchemaType
-from flyq.schema.derive import is_pydantic_class
+from flyq.schema.model_classes import (
+    class_names,
+    core_nodes,
+    has_name,
+    integer_fields,
+    is_pydantic_class,
+    rival_classes,
+)
+from flyq.schema.values import Form, Mismatch, name_key
 
 Decode = Callable[[bytes], Any]
 Encode = Callable[[Any], bytes]
-EncodeData = Callable[[Any, Any], bytes]
-"""Takes an object and its plain form."""
 
 _MASKED_SECRET = b"**********"
-_LOGICAL_CLASSES = {
-    "date": date, "timestamp": datetime, "time-": time, "decimal": Decimal, "duration": timedelta,
-}  # fmt: skip
+_AVRO_CLASSES = (bytes, bytearray, date, datetime, time, timedelta, Decimal, UUID)
+"""These stay objects until the writer knows the type of their field."""
+_LONG_NUMBER = re.compile(rb"[0-9.]{17}|[0-9][eE][-+]?[0-9]{3}")
 
 
 class Plain:
     """Dicts, lists and scalars. `payloads` is the `Payloads` for `kind`, and `own` those of the codec's definition."""
 
+    model: type | None = None
+    """The class, if it would read a record of any name."""
+
     def decoder(self, kind: SchemaType, payloads: Any, own: Any) -> Decode:
-        if kind is SchemaType.PROTOBUF:
-            return lambda payload: payloads.to_dict(payloads.decode(payload))
-        if kind is SchemaType.AVRO and type(own) is type(payloads) and own.parsed != payloads.parsed:
-            return partial(payloads.decode, reader=own.parsed)
         decode: Decode = payloads.decode
+        if kind is SchemaType.PROTOBUF:
+            return lambda payload: payloads.to_dict(decode(payload))
+        if kind is SchemaType.AVRO:
+            decode = payloads.decoder(payloads.reading(Form.PYTHON), _reader(payloads, own))
         return decode
 
     def encoder(self, kind: SchemaType, payloads: Any) -> Encode:
-        encode: Encode = payloads.encode
+        encode: Encode = payloads.encoder(Form.PYTHON) if kind is SchemaType.AVRO else payloads.encode
         return encode
+
+
+def _reader(payloads: Any, own: Any) -> Any:
+    return own if type(own) is type(payloads) and own.parsed != payloads.parsed else None
 
 
 class Messages(Plain):
@@ -70,74 +85,127 @@ class Messages(Plain):
 class Models(Plain):
     """Instances of a pydantic model, a dataclass or a `msgspec.Struct`. The functions convert their JSON."""
 
+    model: type
+
     def __init__(self, model: Any, to_json: Encode, from_json: Decode) -> None:
-        self._model, self._to_json, self._from_json = model, to_json, from_json
+        self.model, self._to_json, self._from_json = model, to_json, from_json
         self._adapter: Any = None
         self._validate: Callable[[Any], Any] = partial(msgspec.convert, type=model, strict=False)
         if is_pydantic_class(model):
             from pydantic import TypeAdapter
 
             self._adapter = TypeAdapter(model)
-            validator, self._aliased = pydantic_validator(self._adapter)
-            self._validate = partial(validator.validate_python, strict=False)
+            self._validate = _validator(self._adapter)
+
+    @cached_property
+    def _core_types(self) -> set[str]:
+        """msgspec needs none of the checks that depend on this. It accepts only unions that it can tell apart."""
+        return set() if self._adapter is None else {node["type"] for node in core_nodes(self._adapter.core_schema)}
+
+    @cached_property
+    def _rivals(self) -> dict[type, Callable[[Any], Any]]:
+        if "union" not in self._core_types:
+            return {}
+        from pydantic import TypeAdapter
+
+        return {kind: _validator(TypeAdapter(kind)) for kind in rival_classes(self._adapter.core_schema)}
 
     def decoder(self, kind: SchemaType, payloads: Any, own: Any) -> Decode:
         if kind is SchemaType.JSON:
-            return self._from_json
-        decode, validate = super().decoder(kind, payloads, own), self._validate
+            return self._from_exact_json if "decimal" in self._core_types else self._from_json
+        if kind is SchemaType.PROTOBUF:
+            return self._protobuf_decoder(payloads)
+        rivals = frozenset(name_key(name) for each in self._rivals for name in class_names(each))
+        reading = payloads.reading(Form.MODEL, rivals, integer_fields(self.model))
+        decode = payloads.decoder(reading, _reader(payloads, own))
+        validate = self._validate_names if reading.has_names else self._validate
         return lambda payload: validate(decode(payload))
 
+    def _from_exact_json(self, payload: bytes) -> Any:
+        """pydantic parses a decimal's number as a float, but its string exactly."""
+        return self._from_json(
+            msgspec.json.encode(json_text.decode(payload)) if _LONG_NUMBER.search(payload) else payload
+        )
+
+    def _validate_names(self, data: Any) -> Any:
+        value = self._validate(data)
+        try:
+            unions.check_names(data, value, self._rivals)
+        except Mismatch:
+            # Only now, because a model's own validators expect plain data.
+            value = self._validate(unions.with_instances(data, self._rivals))
+            unions.check_names(data, value, self._rivals)
+        return value
+
+    def _own_messages(self, payloads: Any) -> list[str]:
+        return [name for name in payloads.message_names if has_name(self.model, (name,))]
+
+    def _protobuf_decoder(self, payloads: Any) -> Decode:
+        own_messages = self._own_messages(payloads)
+
+        def decode(payload: bytes) -> Any:
+            message = payloads.decode(payload)
+            if own_messages and (name := message.DESCRIPTOR.full_name) not in own_messages:
+                raise Mismatch(unions.other_type(name, self.model))
+            return self._validate(payloads.to_dict(message))
+
+        return decode
+
     def encoder(self, kind: SchemaType, payloads: Any) -> Encode:
-        if kind is SchemaType.JSON:
-            return self._json_encoder(payloads)
-        if kind is SchemaType.PROTOBUF:
-            return lambda value: payloads.encode(msgspec.json.decode(self._to_json(value)))
-        # An object stays as it is if the schema has a logical type for it, and otherwise gets its JSON form.
-        logical = " ".join(str(schema.get("logicalType")) for schema in payloads.types.walk())
-        kept = (bytes, *(each for name, each in _LOGICAL_CLASSES.items() if name in logical))
         decode = self.decoder(kind, payloads, None)
-        encode = _avro_encoder(payloads, decode)
+        is_ambiguous = "union" in self._core_types
+        encode: Encode
+        if kind is SchemaType.JSON:
+            encode = partial(_validated, payloads, self._to_json)
+        elif kind is SchemaType.PROTOBUF:
+            if own_messages := self._own_messages(payloads):
+                payloads = payloads.of_message(own_messages[0])
+            encode = self._data_encoder(lambda value, data: payloads.encode(data), decode, (bytes, bytearray))
+        else:
+            write, has_choices = payloads.encoder(Form.MODEL), unions.has_choices(payloads.types)
+            is_ambiguous |= has_choices
+            encode = self._data_encoder(
+                lambda value, data: write(unions.name_parts(value, data) if has_choices else data),
+                decode,
+                _AVRO_CLASSES,
+            )
+        return self._reading_back(encode, decode) if is_ambiguous else encode
+
+    def _data_encoder(self, write: Callable[[Any, Any], bytes], decode: Decode, kept: tuple[type, ...]) -> Encode:
+        """`write` takes an object and its plain form."""
         if self._adapter is None:
-            return _only(self._model, lambda value: encode(value, _builtins(value, kept, plain_scalar)))
-        return _only(self._model, self._pydantic_encoder(encode, decode, kept))
-
-    def _json_encoder(self, payloads: Any) -> Encode:
-        # msgspec accepts only unions whose types it can tell apart.
-        is_ambiguous = self._adapter is not None and unions.has_untagged_union(self._adapter.core_schema)
-
-        def encode(value: Any) -> bytes:
-            payload: bytes = payloads.validated(self._to_json(value))
-            if is_ambiguous:
-                unions.check_classes(value, self._from_json(payload))
-            return payload
-
-        return encode
-
-    def _pydantic_encoder(self, encode: EncodeData, decode: Decode, kept: tuple[type, ...]) -> Encode:
+            return _only(self.model, lambda value: write(value, _builtins(value, kept, plain_scalar)))
         from pydantic_core import to_jsonable_python
 
         dump, dropped_fields = self._adapter.serializer.to_python, DroppedFields(self._adapter)
 
-        def encode_model(value: Any) -> bytes:
-            payload = encode(value, _builtins(dump(value, by_alias=True, round_trip=True), kept, to_jsonable_python))
+        def encode(value: Any) -> bytes:
+            payload = write(value, _builtins(dump(value, by_alias=True, round_trip=True), kept, to_jsonable_python))
             dropped_fields.check(value)
             if _MASKED_SECRET in payload:
                 check_round_trip(value, payload, decode, ())
             return payload
 
-        return encode_model
+        return _only(self.model, encode)
+
+    def _reading_back(self, encode: Encode, decode: Decode) -> Encode:
+        has_untyped_fields = self._adapter is None or "any" in self._core_types
+
+        def encode_checked(value: Any) -> bytes:
+            payload = encode(value)
+            unions.check_classes(value, decode(payload), has_untyped_fields)
+            return payload
+
+        return encode_checked
 
 
-def _avro_encoder(payloads: Any, decode: Decode) -> EncodeData:
-    if not unions.has_choices(payloads.types):
-        return lambda value, data: payloads.encode(data, has_tuples=True)
+def _validator(adapter: Any) -> Callable[[Any], Any]:
+    return partial(pydantic_validator(adapter)[0].validate_python, strict=False)
 
-    def encode(value: Any, data: Any) -> bytes:
-        payload: bytes = payloads.encode(unions.name_branches(value, data, payloads.parsed, payloads.types))
-        unions.check_classes(value, decode(payload))
-        return payload
 
-    return encode
+def _validated(payloads: Any, to_json: Encode, value: Any) -> bytes:
+    payload: bytes = payloads.validated(to_json(value))
+    return payload
 
 
 def _builtins(value: Any, kept: tuple[type, ...], convert: Callable[[Any], Any]) -> Any:

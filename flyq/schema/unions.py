@@ -1,20 +1,20 @@
-"""Keeps the class of a model's value in a union. fastavro and pydantic choose the first branch that the data fits."""
+"""Keeps the class of a model's value in a union. pydantic chooses the first class whose fields the data fits."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from datetime import date
+from enum import Enum
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
 from flyq.records.codec_checks import parts_of
+from flyq.schema.model_classes import class_names, has_name, is_model, written_fields
+from flyq.schema.values import Mismatch, NamedDict, NamedText, named_dict, within
 
 if TYPE_CHECKING:
-    from flyq.schema.payloads.avro_limits import AvroTypes
+    from flyq.schema.payloads.avro_types import AvroTypes
 
-_BRANCH_BY_CLASS = {int: "long", str: "string", dict: "map"}
+_CONTAINERS = (dict, list, tuple, set, frozenset)
 
 
 def has_choices(types: AvroTypes) -> bool:
@@ -22,47 +22,25 @@ def has_choices(types: AvroTypes) -> bool:
     return any(sum(branch != "null" for branch in schema.get("branches", ())) > 1 for schema in types.walk())
 
 
-def has_untagged_union(core_schema: Any) -> bool:
-    """Whether a pydantic model has a union without a discriminator, apart from `X | None`."""
-    if isinstance(core_schema, Mapping):
-        return core_schema.get("type") == "union" or any(map(has_untagged_union, core_schema.values()))
-    return isinstance(core_schema, list | tuple) and any(map(has_untagged_union, core_schema))
-
-
-def name_branches(value: Any, data: Any, schema: Any, types: AvroTypes) -> Any:
-    """Return `data`, the plain form of `value`, with a pair of branch name and data wherever its class names one."""
+def name_parts(value: Any, data: Any) -> Any:
+    """Return `data`, the plain form of `value`, in which records, maps and symbols have the names of their classes."""
     if getattr(value, "__pydantic_root_model__", False):
         value = value.root
-    schema = types.resolve(schema)
-    kind = schema["type"]
-    if kind == "union":
-        return _name_branch(value, data, [types.resolve(branch) for branch in schema["branches"]], types)
     if isinstance(data, list | tuple):
         items = _same_length(value if isinstance(value, list | tuple) else (), data)
-        inner = schema.get("items", "null")
-        return [name_branches(item, part, inner, types) for item, part in zip(items, data, strict=True)]
-    if not isinstance(data, dict):
-        return data
-    if kind == "map":
-        items = _same_length(value.values() if isinstance(value, Mapping) else (), data)
-        pairs = zip(items, data.items(), strict=True)
-        return {name: name_branches(item, part, schema["values"], types) for item, (name, part) in pairs}
-    schemas, fields = {field["name"]: field["type"] for field in schema.get("fields", ())}, _written_fields(value)
-    return {
-        name: name_branches(fields.get(name), part, schemas.get(name, "null"), types) for name, part in data.items()
-    }
-
-
-def _name_branch(value: Any, data: Any, branches: list[Any], types: AvroTypes) -> Any:
-    wanted = _BRANCH_BY_CLASS.get(type(value)) or re.sub(r"[^A-Za-z0-9_]", "_", type(value).__name__)
-    kinds = ("record", "map") if isinstance(data, dict) else ("array",) if isinstance(data, list | tuple) else ()
-    fitting = [branch for branch in branches if branch["type"] in kinds]
-    for branch in fitting:
-        if (name := branch.get("name", branch["type"])).rpartition(".")[2] == wanted:
-            return name, name_branches(value, data, branch, types)
-    if type(data) is type(value) and {"type": wanted} in branches and not kinds:
-        return wanted, data
-    return name_branches(value, data, fitting[0] if len(fitting) == 1 else "null", types)
+        return list(map(name_parts, items, data))
+    if isinstance(data, str) and isinstance(value, Enum):
+        text = NamedText(data)
+        text.names = class_names(type(value))
+        return text
+    if isinstance(data, dict) and is_model(value):
+        fields = written_fields(value)
+        parts = {name: name_parts(fields.get(name), part) for name, part in data.items()}
+        return named_dict(parts, class_names(type(value)))
+    if isinstance(data, dict) and isinstance(value, Mapping):
+        parts = dict(zip(data, map(name_parts, _same_length(value.values(), data), data.values()), strict=True))
+        return named_dict(parts, ("map",))
+    return data
 
 
 def _same_length(items: Any, data: Any) -> Any:
@@ -70,28 +48,74 @@ def _same_length(items: Any, data: Any) -> Any:
     return items if len(items) == len(data) else [None] * len(data)
 
 
-def _written_fields(value: Any) -> Mapping[Any, Any]:
-    if isinstance(value, msgspec.Struct):
-        return {field.encode_name: getattr(value, field.name) for field in msgspec.structs.fields(value)}
-    declared = getattr(type(value), "__pydantic_fields__", {})
-    parts = parts_of(value) or {}
-    return {getattr(declared.get(name), "serialization_alias", None) or name: part for name, part in parts.items()}
+def check_names(data: Any, value: Any, rivals: Collection[type]) -> None:
+    """Raise `Mismatch` if a record of `data` has become a class of another name, where there was a choice."""
+    if getattr(value, "__pydantic_root_model__", False):
+        value = value.root
+    pairs: Any = ()
+    if isinstance(data, dict) and is_model(value):
+        if isinstance(data, NamedDict) and (data.is_choice or type(value) in rivals):
+            _check_name(data, type(value))
+        fields = {**(parts_of(value) or {}), **written_fields(value)}
+        pairs = ((name, part, fields.get(name)) for name, part in data.items())
+    elif isinstance(data, dict) and isinstance(value, Mapping):
+        pairs = zip(data, data.values(), value.values(), strict=False)
+    elif isinstance(data, list) and isinstance(value, set | frozenset):
+        for part in data:  # a set has no order, so any element of the right class will do
+            if isinstance(part, NamedDict) and not any(has_name(type(item), part.names) for item in value):
+                check_names(part, next(iter(value), None), rivals)
+    elif isinstance(data, list) and isinstance(value, Collection):
+        pairs = zip(range(len(data)), data, value, strict=False)
+    for name, part, item in pairs:
+        if isinstance(part, dict | list):
+            try:
+                check_names(part, item, rivals)
+            except Mismatch as error:
+                raise within(name, error) from None
 
 
-def check_classes(value: Any, decoded: Any, path: str = "value") -> None:
-    """Raise `ValueError` if a part of `value` is read as another model, or becomes a date or a time."""
-    if (_is_model(decoded) or isinstance(decoded, date)) and not isinstance(value, type(decoded)):
+def _check_name(data: NamedDict, kind: type) -> None:
+    if not has_name(kind, data.names):
+        raise Mismatch(other_type(data.names[0], kind))
+
+
+def other_type(name: str, kind: type) -> str:
+    advice = f'if they are the same, give the class __schema_aliases__ = ["{name}"]'
+    return f"the record's type is {name}, not {kind.__name__}; {advice}"
+
+
+def with_instances(data: Any, validators: Mapping[type, Callable[[Any], Any]]) -> Any:
+    """Return `data` with an instance for each record that has the name of one of these classes."""
+    if isinstance(data, list):
+        return [with_instances(item, validators) for item in data]
+    if not isinstance(data, dict):
+        return data
+    parts = {name: with_instances(part, validators) for name, part in data.items()}
+    kinds = [kind for kind in validators if has_name(kind, data.names)] if isinstance(data, NamedDict) else []
+    return validators[kinds[0]](parts) if len(kinds) == 1 else parts
+
+
+def check_classes(value: Any, decoded: Any, has_untyped_fields: bool, path: str = "value") -> None:
+    """Raise `ValueError` if a part of `value` is read as another type.
+
+    With `has_untyped_fields`, an object may become its JSON form, as it does in a field of the type `Any`.
+    """
+    if _is_other_type(value, decoded, has_untyped_fields):
         raise ValueError(
             f"{path} is {type(value).__name__}, but would be read as {type(decoded).__name__}; "
             "make the union's types differ, for example by a Literal field in each class"
         )
     decoded_parts = parts_of(decoded) or {}
     for name, part in (parts_of(value) or {}).items():
-        if name in decoded_parts and part is not None:
-            check_classes(part, decoded_parts[name], f"{path}.{name}")
+        if part is not None and (decoded_part := decoded_parts.get(name)) is not None:
+            check_classes(part, decoded_part, has_untyped_fields, f"{path}.{name}")
 
 
-def _is_model(value: Any) -> bool:
-    return any(
-        hasattr(value, name) for name in ("__pydantic_fields_set__", "__dataclass_fields__", "__struct_fields__")
-    )
+def _is_other_type(value: Any, decoded: Any, has_untyped_fields: bool) -> bool:
+    if type(value) is type(decoded):
+        return False
+    if is_model(decoded) or isinstance(decoded, date):
+        return not isinstance(value, type(decoded))
+    if isinstance(value, _CONTAINERS) and isinstance(decoded, _CONTAINERS):
+        return False
+    return not has_untyped_fields and bool(value != decoded)

@@ -2,95 +2,108 @@
 
 from __future__ import annotations
 
-import math
-from datetime import datetime
+from collections.abc import Callable
+from functools import cache
 from io import BytesIO
 from typing import Any
 
-import msgspec
 from fastavro import schemaless_reader, schemaless_writer
-from fastavro.validation import ValidationError, validate
 
-from flyq.schema.payloads import avro_json
-from flyq.schema.payloads.avro_limits import AvroTypes, guard_decimals, max_payload_size
-from flyq.schema.payloads.base import Payloads
+from flyq.schema.payloads.avro_checks import Checks
+from flyq.schema.payloads.avro_limits import AvroLimits
+from flyq.schema.payloads.avro_reading import HOLDER_FIELD, ModelHints, Reading, prepared
+from flyq.schema.payloads.avro_types import AvroTypes
+from flyq.schema.payloads.base import Payloads, check_text_size
+from flyq.schema.values import Form, Mismatch
 
-_PLAIN_TYPES = {"null": None, "boolean": bool, "int": int, "long": int, "float": float, "double": float}
+_TOO_MANY_VALUES = "the schema lets a few bytes stand for too many values, as an array of nulls does"
 
 
 class AvroPayloads(Payloads):
+    """With the schema `"bytes"`, the payload is the value without its length, as in Confluent's serializers."""
+
     def __init__(self, schema: Any) -> None:
         self.types = AvroTypes(schema.parsed)
         self.parsed = self.types.root
-        guard_decimals(self.types)
-        self._max_size = max_payload_size(self.types)
-        self._usual_type = _usual_type(self.parsed, self.types, {})
+        self._limits = AvroLimits(self.types)
+        root = self.types.resolve(self.parsed)
+        self._is_held, self._is_bytes = root["type"] != "record", root["type"] == "bytes"
+        self._decoder_for = cache(lambda form: self.decoder(self.reading(form)))
+        self._encoder_for = cache(self._encoder)
 
-    def decode(self, payload: bytes, reader: Any = None) -> Any:
-        """`reader` is the `parsed` schema whose defaults, aliases and promotions apply."""
-        if len(payload) > self._max_size:
-            raise ValueError("the schema lets a few bytes stand for too many values, as an array of nulls does")
-        stream = BytesIO(payload)
-        value = schemaless_reader(stream, self.parsed, reader)
-        if stream.tell() != len(payload):
-            raise ValueError(f"{len(payload) - stream.tell()} bytes are left after the Avro data")
-        return value
+    def decode(self, payload: bytes) -> Any:
+        return self._decoder_for(Form.PYTHON)(payload)
 
-    def encode(self, value: Any, has_tuples: bool = False) -> bytes:
-        """In a union, a pair is a branch's name and its value, unless `has_tuples` says that it is an array."""
-        # fastavro would write 1.5 as 1, None as false, and a string as an array of characters. Its validation takes
-        # twice as long as writing, so that runs only for data with unusual types.
-        try:
-            msgspec.convert(value, self._usual_type)
-        except msgspec.ValidationError:
-            self._validate(value, has_tuples)
-        stream = BytesIO()
-        try:
-            schemaless_writer(stream, self.parsed, value, strict_allow_default=True, disable_tuple_notation=has_tuples)
-        except (TypeError, ValueError, AttributeError):
-            self._validate(value, has_tuples)  # its error names the field
-            raise
-        return stream.getvalue()
+    def encode(self, value: Any) -> bytes:
+        """In a union, a pair is a branch's name and its value."""
+        return self.encoder(Form.PYTHON)(value)
 
-    def _validate(self, value: Any, has_tuples: bool) -> None:
-        try:
-            validate(value, self.parsed, disable_tuple_notation=has_tuples)  # type: ignore[call-arg]
-        except ValidationError as error:
-            raise ValueError("; ".join(map(str, error.errors[:3]))) from None
+    def reading(
+        self, form: Form, rivals: frozenset[str] = frozenset(), integers: frozenset[str] = frozenset()
+    ) -> Reading:
+        return Reading(self.types, form, ModelHints(rivals, integers))
 
-    def _to_json(self, payload: bytes) -> Any:
-        return _finite(msgspec.to_builtins(self.decode(payload)))
+    def decoder(self, reading: Reading, reader: AvroPayloads | None = None) -> Callable[[bytes], Any]:
+        """`reader` has the schema whose defaults, aliases and promotions apply."""
+        is_held = self._is_held or (reader is not None and reader._is_held)
+        schema, max_size, is_bytes = reading.schema(is_held=is_held), self._limits.max_size, self._is_bytes
+        wanted = None if reader is None else prepared(reader.parsed, reader.types.named, is_held=is_held)
+
+        def decode(payload: bytes) -> Any:
+            if is_bytes:
+                payload = _with_length(payload)
+            if len(payload) > max_size:
+                raise ValueError(_TOO_MANY_VALUES)
+            stream = BytesIO(payload)
+            value: Any = schemaless_reader(stream, schema, wanted)
+            if stream.tell() != len(payload):
+                raise ValueError(f"{len(payload) - stream.tell()} bytes are left after the Avro data")
+            return value[HOLDER_FIELD] if is_held else value
+
+        return decode
+
+    def encoder(self, form: Form) -> Callable[[Any], bytes]:
+        return self._encoder_for(form)
+
+    def _encoder(self, form: Form) -> Callable[[Any], bytes]:
+        check = Checks(self.types, form).of(self.parsed)
+        if self._is_bytes:
+            return check
+        thorough = cache(lambda: Checks(self.types, form, is_thorough=True).of(self.parsed))
+        is_held, limits = self._is_held, self._limits
+        schema = Reading(self.types, None).schema(is_held=is_held)
+
+        def encode(value: Any) -> bytes:
+            stream = BytesIO()
+            try:
+                data = check(value)
+                schemaless_writer(stream, schema, {HOLDER_FIELD: data} if is_held else data)
+                payload = stream.getvalue()
+                if len(payload) > limits.max_size:
+                    raise Mismatch(_TOO_MANY_VALUES)
+                if limits.may_nest_deeply:
+                    schemaless_reader(BytesIO(payload), schema)
+            except RecursionError:
+                raise Mismatch("the data is nested more deeply than Avro's reader allows") from None
+            except Mismatch:
+                raise
+            except (ValueError, OverflowError):
+                thorough()(value)  # its error names the field
+                raise
+            return payload
+
+        return encode
+
+    def _to_json(self, payload: bytes, form: Form) -> Any:
+        document = self._decoder_for(form)(payload)
+        check_text_size(document, payload, self._limits.most_name_characters(len(payload)))
+        return document
 
     def _from_json(self, document: Any) -> bytes:
-        return self.encode(avro_json.convert(document, self.parsed, self.types))
+        return self.encoder(Form.JSON)(document)
 
 
-def _usual_type(schema: Any, types: AvroTypes, records: dict[str, Any]) -> Any:
-    """Return a type whose instances fastavro either writes unchanged or refuses. It validates unions itself."""
-    schema = types.resolve(schema)
-    kind = schema["type"]
-    if kind == "array":
-        return list[_usual_type(schema["items"], types, records)]  # type: ignore[misc]
-    if kind == "map":
-        return dict[str, _usual_type(schema["values"], types, records)]  # type: ignore[misc]
-    if kind in ("record", "error"):
-        if (name := schema["name"]) not in records:
-            records[name] = None  # a record within itself is unusual
-            found = {field["name"]: _usual_type(field["type"], types, records) for field in schema["fields"]}
-            names = {f"field{number}": name for number, name in enumerate(found) if found[name] is not Any}
-            fields = [(field, found[name], None) for field, name in names.items()]
-            records[name] = msgspec.defstruct("Record", fields, rename=names, gc=False)
-        return records[name]
-    if "logicalType" in schema:
-        return int | datetime if "timestamp" in str(schema["logicalType"]) else Any
-    return _PLAIN_TYPES.get(kind, Any)
-
-
-def _finite(value: Any) -> Any:
-    if type(value) is dict:
-        return {name: _finite(item) for name, item in value.items()}
-    if type(value) is list:
-        return [_finite(item) for item in value]
-    if type(value) is float and not math.isfinite(value):
-        return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
-    return value
+def _with_length(data: bytes) -> bytes:
+    stream = BytesIO()
+    schemaless_writer(stream, "bytes", data)
+    return stream.getvalue()

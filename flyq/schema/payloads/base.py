@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from flyq.model.errors import SchemaMismatch
+from flyq.model.limits import MIB
+from flyq.schema import json_text
 from flyq.schema.framing import prefix_size
+from flyq.schema.values import MAX_CAUSE_LENGTH, Form
 
-_MAX_CAUSE_LENGTH = 300  # a library's error may quote the whole value
+_MAX_TEXT_SIZE = 16 * MIB
+_TEXT_PER_BYTE = 16
+"""What each byte of a payload adds to that limit."""
+_UNREADABLE = "the bytes do not match their schema"
+_UNWRITABLE = "the data does not match the schema"
 
 
 class Payloads(ABC):
     """Converts the payloads of one schema. Any thread may use it.
 
-    `decode` and `encode` use the library's own objects and raise its exceptions.
+    `decode` and `encode` use Python's objects, and raise the library's exceptions. The other methods raise
+    `SchemaMismatch`, and need time and memory in proportion to their input.
     """
 
     @abstractmethod
@@ -24,28 +34,54 @@ class Payloads(ABC):
     def encode(self, value: Any) -> bytes: ...
 
     @abstractmethod
-    def _to_json(self, payload: bytes) -> Any: ...
+    def _to_json(self, payload: bytes, form: Form) -> Any: ...
 
     @abstractmethod
     def _from_json(self, document: Any) -> bytes: ...
 
-    def to_json(self, data: bytes) -> Any:
-        """Return a framed key or value as dicts, lists, text, finite numbers and None. Raises `SchemaMismatch`.
+    def to_json_text(self, data: bytes) -> bytes:
+        """Return a framed key or value as one line of JSON, from which `from_json_text` writes the same value."""
+        with _mismatch(_UNREADABLE):
+            return self._to_json_text(data[prefix_size(data) :])
 
-        Time and memory are proportional to the size of `data`.
-        """
-        try:
-            return self._to_json(data[prefix_size(data) :])
-        except Exception as error:
-            raise SchemaMismatch(f"the bytes do not match their schema: {_cause(error)}") from None
+    def from_json_text(self, text: bytes) -> bytes:
+        """Return the payload, without a prefix. Only a field whose type is a float rounds its number."""
+        with _mismatch("it is not JSON"):
+            document = json_text.decode_exactly(text)
+        with _mismatch(_UNWRITABLE):
+            return self._from_json_text(text, document)
 
     def from_json(self, document: Any) -> bytes:
-        """Return the payload, without a prefix, for what `to_json` returns. Raises `SchemaMismatch`."""
-        try:
+        """Like `from_json_text`, for JSON that `json_text.decode_exactly` has parsed."""
+        with _mismatch(_UNWRITABLE):
             return self._from_json(document)
-        except Exception as error:
-            raise SchemaMismatch(f"the data does not match the schema: {_cause(error)}") from None
+
+    def to_json(self, data: bytes) -> Any:
+        """Return a framed key or value for searching: as dicts, lists, text, finite numbers and None.
+
+        It lacks the names of branches and messages, and may round numbers, so use `to_json_text` to show it.
+        """
+        with _mismatch(_UNREADABLE):
+            return self._to_json(data[prefix_size(data) :], Form.SEARCH)
+
+    def _to_json_text(self, payload: bytes) -> bytes:
+        return json_text.encode(self._to_json(payload, Form.JSON))
+
+    def _from_json_text(self, text: bytes, document: Any) -> bytes:
+        return self._from_json(document)
 
 
-def _cause(error: Exception) -> str:
-    return " ".join(str(error)[:_MAX_CAUSE_LENGTH].split()) or type(error).__name__
+def check_text_size(document: Any, payload: bytes, most_name_characters: float) -> None:
+    """One byte can stand for a name of any length. `most_name_characters` bounds those in the document."""
+    limit = _MAX_TEXT_SIZE + _TEXT_PER_BYTE * len(payload)
+    if most_name_characters > limit and json_text.text_size(document) > limit:
+        raise ValueError(f"with the schema's names, {len(payload)} bytes would be more than {limit} bytes of JSON")
+
+
+@contextmanager
+def _mismatch(problem: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        cause = " ".join(str(error)[:MAX_CAUSE_LENGTH].split()) or type(error).__name__
+        raise SchemaMismatch(f"{problem}: {cause}") from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import date, datetime
+from decimal import Decimal
 from io import BytesIO
 from typing import Any, Literal
 
@@ -76,12 +77,17 @@ def test_a_value_is_read_as_it_was_written(value: Any) -> None:
     assert round_trip(value)[0] == value
 
 
-def test_a_value_that_would_be_read_as_another_class_is_refused() -> None:
-    with pytest.raises(ValueError, match=r"value\.part is Closed, but would be read as Opened"):
-        round_trip(holding(Opened | Closed, Closed(id=1)))
+def test_classes_with_the_same_fields_are_told_apart_by_their_names() -> None:
+    value = holding(list[Opened | Closed], [Closed(id=1), Opened(id=2)])
+    assert round_trip(value)[0] == value
 
 
-def test_json_also_refuses_a_value_that_would_be_read_as_another_class() -> None:
+def test_a_value_that_would_be_read_as_another_type_is_refused() -> None:
+    with pytest.raises(ValueError, match=r"value\.part is Decimal, but would be read as str"):
+        round_trip(holding(str | Decimal, Decimal("1.5")))
+
+
+def test_json_refuses_a_value_that_would_be_read_as_another_class() -> None:
     model = create_model("Holder", parts=(list[Opened | Closed], ...))
     own: Any = own_schema(model, "json", None)
     as_json = codecs.json(model)

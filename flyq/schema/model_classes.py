@@ -1,0 +1,141 @@
+"""The classes that a model consists of, and the names by which a schema knows them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+from msgspec import inspect
+
+from flyq.records.codec_checks import parts_of
+from flyq.schema.values import name_key
+
+
+def is_message_class(model: Any) -> bool:
+    return isinstance(model, type) and hasattr(model, "DESCRIPTOR") and hasattr(model, "FromString")
+
+
+def is_pydantic_class(model: Any) -> bool:
+    return isinstance(model, type) and hasattr(model, "__pydantic_validator__")
+
+
+def is_model(value: Any) -> bool:
+    return (
+        isinstance(value, msgspec.Struct)
+        or hasattr(value, "__pydantic_fields_set__")
+        or (hasattr(value, "__dataclass_fields__"))
+    )
+
+
+def aliases_of(kind: type) -> list[str]:
+    """Return a class's `__schema_aliases__`. A subclass is another type, so it does not inherit them."""
+    aliases = vars(kind).get("__schema_aliases__", ())
+    if not isinstance(aliases, list | tuple) or not all(isinstance(alias, str) for alias in aliases):
+        raise TypeError(f"{kind.__name__}.__schema_aliases__ must be a list of names")
+    return list(aliases)
+
+
+def _class_names(kind: type) -> tuple[str, ...]:
+    """A derived schema adds the module if two classes have one name."""
+    qualified = (f"{kind.__module__}.{name}".replace(".", "_") for name in (kind.__name__, kind.__qualname__))
+    return kind.__name__.replace(".", "_"), *aliases_of(kind), *qualified
+
+
+def _has_name(kind: type, names: tuple[str, ...]) -> bool:
+    """Whether a class and a record share a name or an alias. A namespace does not count."""
+    return not set(map(name_key, class_names(kind))).isdisjoint(map(name_key, names))
+
+
+class_names: Callable[[type], tuple[str, ...]] = lru_cache(maxsize=1024)(_class_names)
+has_name: Callable[[type, tuple[str, ...]], bool] = lru_cache(maxsize=4096)(_has_name)
+
+
+def written_fields(value: Any) -> Mapping[Any, Any]:
+    """Return the fields of a model's instance, by the names that they have in a record."""
+    if isinstance(value, msgspec.Struct):
+        return dict(zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True))
+    declared = getattr(type(value), "__pydantic_fields__", {})
+    parts = parts_of(value) or {}
+    return {getattr(declared.get(name), "serialization_alias", None) or name: part for name, part in parts.items()}
+
+
+def core_nodes(schema: Any) -> Iterator[Mapping[str, Any]]:
+    """Yield the parts of a pydantic core schema."""
+    if isinstance(schema, Mapping):
+        if isinstance(schema.get("type"), str):
+            yield schema
+        for key, part in schema.items():
+            if key != "default" or "type" not in schema:
+                yield from core_nodes(part)
+    elif isinstance(schema, list | tuple):
+        for part in schema:
+            yield from core_nodes(part)
+
+
+def msgspec_nodes(model: Any) -> Iterator[Any]:
+    """Yield the parts of msgspec's description of a type."""
+    seen, pending = set(), [inspect.type_info(model)]
+    while pending:
+        if isinstance(node := pending.pop(), tuple):
+            pending += node
+        elif isinstance(node, inspect.Type | inspect.Field) and id(node) not in seen:
+            seen.add(id(node))
+            yield node
+            pending += msgspec.structs.astuple(node)
+
+
+def classes_of(model: Any) -> list[type]:
+    """Return the classes of a model's records and enums."""
+    if is_pydantic_class(model):
+        from pydantic import TypeAdapter
+
+        found = [node.get("cls") for node in core_nodes(TypeAdapter(model).core_schema)]
+    else:
+        found = [getattr(node, "cls", None) for node in msgspec_nodes(model)]
+    return list(dict.fromkeys(kind for kind in found if isinstance(kind, type)))
+
+
+def rival_classes(core_schema: Any) -> set[type]:
+    """Return the classes between which pydantic chooses by their fields alone."""
+    nodes = list(core_nodes(core_schema))
+    by_reference = {node["ref"]: node for node in nodes if "ref" in node}
+
+    def class_of(choice: Any) -> Any:
+        node = choice[0] if isinstance(choice, tuple) else choice
+        while "cls" not in node and (inner := by_reference.get(node.get("schema_ref")) or node.get("schema")):
+            node = inner
+        return node["cls"] if node["type"] in ("model", "dataclass") else None
+
+    rivals: set[type] = set()
+    for node in nodes:
+        if node["type"] == "union" and len(classes := set(map(class_of, node["choices"])) - {None}) > 1:
+            rivals |= classes
+    return rivals
+
+
+def integer_fields(model: Any) -> frozenset[str]:
+    """Return the names of the fields that hold integers and no time, in each class of the model that has them."""
+    fields: list[tuple[str, set[str]]] = []
+    if is_pydantic_class(model):
+        from pydantic import TypeAdapter
+
+        for node in core_nodes(TypeAdapter(model).core_schema):
+            declared = node.get("fields", {})
+            for name, field in (
+                declared.items() if isinstance(declared, Mapping) else [(f["name"], f) for f in declared]
+            ):
+                fields.append((field.get("serialization_alias") or name, {each["type"] for each in core_nodes(field)}))
+    else:
+        nodes = (node for node in msgspec_nodes(model) if isinstance(node, inspect.Field))
+        fields += [(node.encode_name, _msgspec_scalars(node.type)) for node in nodes]
+    with_times = {name for name, kinds in fields if kinds & {"datetime", "date", "time", "any"}}
+    return frozenset(name for name, kinds in fields if "int" in kinds) - with_times
+
+
+def _msgspec_scalars(node: Any) -> set[str]:
+    inner = getattr(node, "types", None) or [
+        getattr(node, name) for name in ("type", "item_type", "value_type") if hasattr(node, name)
+    ]
+    return {type(node).__name__.removesuffix("Type").lower()}.union(*map(_msgspec_scalars, inner))

@@ -1,0 +1,161 @@
+"""Builds the schemas that fastavro gets. It calls a logical type's reader for any type, which converts a value."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property, partial
+from typing import Any, NamedTuple
+
+from fastavro.read import LOGICAL_READERS
+
+from flyq.schema.payloads.avro_checks import Checks
+from flyq.schema.payloads.avro_logical import Counted, logical_type
+from flyq.schema.payloads.avro_types import NAMED_TYPES, RECORDS, AvroTypes, all_names
+from flyq.schema.values import Form, float_for_json, name_key, named_dict, shortest_single, to_base64
+
+Convert = Callable[[Any], Any]
+
+_CONVERTED, _NAMED = "flyq-converted", "flyq-named"
+_KEPT_ATTRIBUTES = ("type", "name", "size", "symbols")
+HOLDER_FIELD = "value"
+
+
+class ModelHints(NamedTuple):
+    """What a model needs from the reader.
+
+    Attributes:
+        rivals: The `name_key` of each class that shares a union with another.
+        integers: The names of the fields that take a time as its number.
+    """
+
+    rivals: frozenset[str] = frozenset()
+    integers: frozenset[str] = frozenset()
+
+
+class Reading:
+    """A copy of a schema whose values are read in a `form`, or as the underlying types if that is None.
+
+    Attributes:
+        has_names: Whether a record may be read as a `NamedDict`.
+    """
+
+    def __init__(self, types: AvroTypes, form: Form | None, hints: ModelHints | None = None) -> None:
+        self._types, self._form, self._hints = types, form, hints or ModelHints()
+        self.has_names = False
+        self._named: dict[str, Any] = {}
+        self._variants: dict[str, tuple[str, dict[str, Any]]] = {}
+        self.root = self._build(types.root, "")
+        for name, schema in types.named.items():
+            if name not in self._named:
+                self._build(schema, "")
+        self._named |= {alias: self._named[name] | hook for alias, (name, hook) in self._variants.items()}
+
+    def schema(self, *, is_held: bool) -> Any:
+        return prepared(self.root, self._named, is_held=is_held)
+
+    @cached_property
+    def _checks(self) -> Checks:
+        return Checks(self._types, Form.JSON)
+
+    def _build(self, schema: Any, field: str) -> Any:
+        if isinstance(schema, list):
+            return self._union(schema, field)
+        if isinstance(schema, str) and schema in self._types.named:
+            return schema
+        schema = self._types.resolve(schema)
+        copy = {key: schema[key] for key in _KEPT_ATTRIBUTES if key in schema}
+        if (kind := schema["type"]) in NAMED_TYPES:
+            self._named[schema["name"]] = copy
+        if kind in RECORDS:
+            copy["fields"] = [
+                {"name": each["name"], "type": self._build(each["type"], each["name"])} for each in schema["fields"]
+            ]
+            if self._hints.rivals.intersection(map(name_key, all_names(schema))):
+                copy |= self._naming(schema, is_choice=False)
+        elif kind in ("array", "map"):
+            key = "items" if kind == "array" else "values"
+            copy[key] = self._build(schema[key], field)
+        elif (convert := self._converter(schema, field)) is not None:
+            copy |= {"logicalType": _CONVERTED, "convert": convert}
+        elif kind not in NAMED_TYPES:
+            return kind
+        return copy
+
+    def _converter(self, schema: dict[str, Any], field: str) -> Convert | None:
+        if self._form is None:
+            return None
+        if (logical := logical_type(schema)) is None:
+            return _FOR_JSON.get(schema["type"]) if self._form.is_json else None
+        if self._form is Form.MODEL:
+            return None if field in self._hints.integers and isinstance(logical, Counted) else logical.for_model
+        return logical.for_json if self._form.is_json else logical.load
+
+    def _union(self, branches: list[Any], field: str) -> list[Any]:
+        built = [self._build(branch, field) for branch in branches]
+        resolved = [self._types.resolve(branch) for branch in branches]
+        kinds = [branch["type"] for branch in resolved]
+        records = sum(kind in RECORDS for kind in kinds)
+        if self._form is Form.JSON and len(kinds) - kinds.count("null") > 1:
+            union = self._checks.union(branches)
+            for number, branch in enumerate(resolved):
+                if branch["type"] != "null":
+                    wrap = partial(_then, self._converter(branch, field), partial(union.for_json, number))
+                    built[number] = self._with(built[number], {"logicalType": _CONVERTED, "convert": wrap})
+        elif self._form in (Form.PYTHON, Form.MODEL) and records + kinds.count("map") > 1:
+            for number, branch in enumerate(resolved):
+                if branch["type"] in (*RECORDS, "map"):
+                    built[number] = self._with(built[number], self._naming(branch, is_choice=records > 1))
+        return built
+
+    def _naming(self, schema: dict[str, Any], *, is_choice: bool) -> dict[str, Any]:
+        self.has_names = True
+        return {"logicalType": _NAMED, "names": all_names(schema), "is_choice": is_choice}
+
+    def _with(self, built: Any, hook: dict[str, Any]) -> Any:
+        """Return a type with a hook that its other uses lack."""
+        if isinstance(built, dict):
+            return built | hook
+        if built not in self._types.named:
+            return {"type": built} | hook
+        self._variants[alias := f"{built}#{len(self._variants)}"] = built, hook
+        return alias
+
+
+def prepared(root: Any, named: dict[str, Any], *, is_held: bool) -> Any:
+    """Return a schema that fastavro does not parse again for each value.
+
+    That must be a record. `is_held` makes the type the only field of one, which has the same bytes.
+    """
+    if is_held:
+        root = {"type": "record", "name": "Holder", "fields": [{"name": HOLDER_FIELD, "type": root}]}
+    return root | {"__fastavro_parsed": True, "__named_schemas": named}
+
+
+def _then(first: Convert | None, second: Convert, value: Any) -> Any:
+    return second(value if first is None else first(value))
+
+
+def _single_for_json(number: float) -> float | str:
+    return float_for_json(shortest_single(number))
+
+
+_FOR_JSON: dict[str, Convert] = {
+    "bytes": to_base64,
+    "fixed": to_base64,
+    "double": float_for_json,
+    "float": _single_for_json,
+}
+
+
+def _read_converted(data: Any, writer: Any, reader: Any) -> Any:
+    return writer["convert"](data)
+
+
+def _read_named(data: Any, writer: Any, reader: Any) -> Any:
+    names = (*all_names(reader), *writer["names"]) if isinstance(reader, dict) else writer["names"]
+    return named_dict(data, names, writer["is_choice"])
+
+
+for _kind in (*NAMED_TYPES, "array", "map", "boolean", "int", "long", "float", "double", "bytes", "string"):
+    LOGICAL_READERS[f"{_kind}-{_CONVERTED}"] = _read_converted
+    LOGICAL_READERS[f"{_kind}-{_NAMED}"] = _read_named
