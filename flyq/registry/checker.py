@@ -9,22 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 
-from flyq.host.children.helper import Helper
 from flyq.model.errors import BrokerBusy, BrokerShuttingDown, InvalidSchema, UsageError, error_from_code
 from flyq.model.limits import KIB, MIB
-from flyq.registry import jobs
 from flyq.registry.jobs import Compare, Outcome, Parse
+from flyq.registry.process import NoResult, WorkerProcess
 from flyq.schema.definition import Compatibility, Definition
 
 MAX_WAITING = 256
-IDLE_SECONDS = 60.0
-"""An unused subprocess ends after this time."""
-_START_SECONDS = 60.0
 _CACHE_BYTES = 16 * MIB
-
-
-class _NoResult(Exception):
-    """The subprocess did not finish a job."""
 
 
 class SchemaChecker:
@@ -35,8 +27,8 @@ class SchemaChecker:
 
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, "flyq-schemas")
-        self._helper: Helper | None = None
-        self._idle_timer: asyncio.TimerHandle | None = None
+        self._process = WorkerProcess()
+        self._was_used = False
         self._waiting = 0
         self._is_stopped = False
         self._cache: OrderedDict[bytes, bytes] = OrderedDict()
@@ -46,8 +38,8 @@ class SchemaChecker:
         """Return a schema's stored form and identity. Raises `InvalidSchema`."""
         try:
             return await self._run(Parse(definition, is_new))
-        except _NoResult as failure:
-            raise InvalidSchema(f"the schema cannot be parsed: {failure}") from None
+        except NoResult as failure:
+            raise InvalidSchema(f"the schema cannot be parsed: the check {failure}") from None
 
     async def incompatibilities(
         self, new: Definition, earlier: dict[int, Definition], level: Compatibility
@@ -55,8 +47,8 @@ class SchemaChecker:
         """Return why `level` does not allow `new` after the versions `earlier`. Empty means compatible."""
         try:
             return (await self._run(Compare(new, earlier, level))).problems
-        except _NoResult as failure:
-            return [f"cannot decide whether the schemas are compatible: {failure}"]
+        except NoResult as failure:
+            return [f"cannot decide whether the schemas are compatible: the check {failure}"]
 
     async def _run(self, job: Parse | Compare) -> Outcome:
         request = msgspec.msgpack.encode(job)
@@ -77,14 +69,11 @@ class SchemaChecker:
             raise BrokerBusy(f"{MAX_WAITING} schemas are waiting to be checked; retry with backoff")
         loop = asyncio.get_running_loop()
         self._waiting += 1
+        self._was_used = True
         try:
             return await loop.run_in_executor(self._thread, self._call, digest, request)
         finally:
             self._waiting -= 1
-            if self._idle_timer is not None:
-                self._idle_timer.cancel()
-            if not self._is_stopped:
-                self._idle_timer = loop.call_later(IDLE_SECONDS, self._thread.submit, self._end_helper)
 
     def _remember(self, digest: bytes, response: bytes) -> None:
         if digest not in self._cache:
@@ -98,45 +87,14 @@ class SchemaChecker:
         """Run a job, in the thread."""
         if response := self._cache.get(digest):  # the replicas of an application all send the same schema
             return response
-        helper = self._running_helper()
-        try:
-            return helper.call(request, jobs.SECONDS)
-        except (OSError, EOFError) as error:
-            self._end_helper()
-            if self._is_stopped:
-                raise BrokerShuttingDown from None
-            if isinstance(error, TimeoutError):
-                raise _NoResult(f"the check took longer than its limit of {jobs.SECONDS:g} s") from None
-            raise _NoResult("the check crashed or ran out of memory") from None
-
-    def _running_helper(self) -> Helper:
-        """Return a subprocess that responds, so that a schema is not blamed for one that was killed or cannot start."""
-        for _ in range(2):
-            if self._is_stopped:
-                raise BrokerShuttingDown
-            try:
-                helper = self._helper = self._helper or Helper("flyq.registry.worker", ())
-                helper.call(b"", _START_SECONDS)
-            except (OSError, EOFError):
-                self._end_helper()
-            else:
-                return helper
-        raise BrokerBusy("the process that checks schemas cannot be started; retry with backoff")
-
-    def _end_helper(self) -> None:
-        helper, self._helper = self._helper, None
-        if helper is not None:
-            helper.end()
+        return self._process.call(request)
 
     async def stop(self) -> None:
         """End the subprocess and the thread."""
         self._is_stopped = True
-        if self._idle_timer is not None:
-            self._idle_timer.cancel()
-        if self._idle_timer is not None or self._waiting:
+        if self._was_used:
             await asyncio.to_thread(self._shut_down)
 
     def _shut_down(self) -> None:
-        self._end_helper()  # interrupts a running job
+        self._process.stop()
         self._thread.shutdown()
-        self._end_helper()

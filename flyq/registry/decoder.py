@@ -1,34 +1,27 @@
-"""Decodes framed keys and values with a broker's copy of the registry. A library is imported only when it is needed."""
+"""Decodes framed keys and values with a broker's copy of the registry."""
 
 from __future__ import annotations
 
 import uuid
 from collections.abc import Iterable
-from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Protocol
+from contextlib import suppress
+from typing import Protocol
 
 import msgspec
 
-from flyq.model.errors import (
-    FlyqError,
-    InvalidSchema,
-    NotAvailable,
-    NotRegistered,
-    SchemaMismatch,
-    UsageError,
-    error_from_code,
-)
+from flyq.model.errors import FlyqError, NotAvailable, NotRegistered, SchemaMismatch
+from flyq.registry.conversion import Converter, ReadAhead, Task
 from flyq.registry.records import Version
 from flyq.registry.state import RegistryState
 from flyq.schema import framing
 from flyq.schema.definition import Definition, SchemaType
 
-if TYPE_CHECKING:
-    from flyq.schema.payloads.base import Payloads
-
-_CACHED_SCHEMAS = 128
 _CATCH_UP_SECONDS = 1.0
 """How long a read waits for the registry before it reports a schema as not known."""
+
+Headers = Iterable[tuple[str, bytes | None]]
+Field = tuple[bytes, Headers, str]
+"""Stored bytes, the headers of their record, and "key" or "value"."""
 
 
 class RegistryCopy(Protocol):
@@ -58,7 +51,7 @@ class _NoRegistry:
         pass
 
 
-def prefix_of(data: bytes | None, headers: Iterable[tuple[str, bytes | None]], field: str) -> bytes:
+def prefix_of(data: bytes | None, headers: Headers, field: str) -> bytes:
     """Return the bytes that name the schema of a record's "key" or "value", or b"" if it is not framed."""
     if data is None:
         return b""
@@ -73,38 +66,16 @@ def schema_name(prefix: bytes) -> str:
 
 
 class RecordDecoder:
-    """The broker sets `registry` when it starts. Any thread may call the synchronous methods."""
+    """The broker sets `registry` when it starts, and stops `converter`. Any thread may call the synchronous methods."""
 
     def __init__(self, *, is_loading: bool = False) -> None:
         self.registry: RegistryCopy = _NoRegistry(is_loading)
+        self.converter = Converter()
 
     def uses(self, prefix: bytes) -> list[Version]:
         """Return the versions that this broker knows to have the schema, including the soft-deleted ones."""
         state, schema_id = self.registry.state, framing.schema_id(prefix)
         return state.with_guid(schema_name(prefix)) if schema_id is None else state.uses(schema_id)
-
-    def decode(self, data: bytes, headers: Iterable[tuple[str, bytes | None]], field: str, max_bytes: int) -> Any:
-        """Return a framed key or value as JSON data. This may parse a schema, so never call it on the event loop.
-
-        Raises:
-            NotRegistered: This broker does not know the schema, perhaps only because it lags.
-            SchemaMismatch: The bytes are malformed, or more than `max_bytes`.
-            InvalidSchema: Another registry has stored a schema that cannot be parsed.
-            UsageError: The `schema` extra is missing.
-        """
-        prefix = prefix_of(data, headers, field)
-        if not (uses := self.uses(prefix)):
-            raise NotRegistered(f"schema {schema_name(prefix)} is not in this cluster's registry")
-        if len(data) > max_bytes:
-            raise SchemaMismatch(f"a {field} of more than {max_bytes} bytes is not decoded")
-        if len(prefix) == framing.GUID_PREFIX_SIZE:
-            data = framing.header_prefix(headers, field) + data
-        if uses[-1].schema_type is SchemaType.JSON:
-            return _decode_json(data[len(prefix) :])
-        payloads = _load(self.registry.state.resolve(*uses[-1].content))
-        if isinstance(payloads, tuple):
-            raise error_from_code(*payloads)
-        return payloads.to_json(data)
 
     async def catch_up(self, seconds: float = _CATCH_UP_SECONDS) -> str:
         """Briefly wait for the latest schemas. Return why they are not available, or ""."""
@@ -115,25 +86,53 @@ class RecordDecoder:
         return ""
 
 
-def _decode_json(payload: bytes) -> Any:
-    """Reading JSON needs neither its schema nor the `schema` extra."""
+class FieldReader:
+    """Decodes keys and values of up to `max_bytes`. It is for one thread at a time, and never for the event loop."""
+
+    def __init__(self, decoder: RecordDecoder, max_bytes: int) -> None:
+        self._decoder, self._max_bytes = decoder, max_bytes
+        self.ahead = ReadAhead(decoder.converter)
+
+    def expect(self, fields: Iterable[Field]) -> None:
+        """Name the fields that `json` will probably get next, which makes it faster. They need not be framed."""
+        tasks = []
+        for field in fields:
+            if prefix := prefix_of(*field):
+                with suppress(FlyqError):
+                    tasks.append(self._task(prefix, *field))
+        self.ahead.expect(task for task in tasks if task.schema.type is not SchemaType.JSON)
+
+    def json(self, data: bytes, headers: Headers, field: str) -> bytes:
+        """Return a framed "key" or "value" as JSON text.
+
+        Raises:
+            NotRegistered: This broker does not know the schema, perhaps only because it lags.
+            FlyqError: One of `ReadAhead.result`.
+            Unprepared: Only if `ahead.may_wait` is off.
+        """
+        task = self._task(prefix_of(data, headers, field), data, headers, field)
+        if task.schema.type is SchemaType.JSON:
+            return _compact(task.data[framing.prefix_size(task.data) :])
+        return self.ahead.result(task)
+
+    def _task(self, prefix: bytes, data: bytes, headers: Headers, field: str) -> Task:
+        if not (uses := self._decoder.uses(prefix)):
+            raise NotRegistered(f"schema {schema_name(prefix)} is not in this cluster's registry")
+        if len(data) > self._max_bytes:
+            raise SchemaMismatch(f"a {field} of more than {self._max_bytes} bytes is not decoded")
+        if len(prefix) == framing.GUID_PREFIX_SIZE:
+            data = framing.header_prefix(headers, field) + data
+        if uses[-1].schema_type is SchemaType.JSON:  # reading needs neither its references nor the `schema` extra
+            return Task(Definition(SchemaType.JSON, ""), data)
+        return Task(self._decoder.registry.state.resolve(*uses[-1].content), data)
+
+
+_EXACT_JSON = msgspec.json.Decoder(float_hook=msgspec.Raw)
+
+
+def _compact(payload: bytes) -> bytes:
+    """Remove spaces and needless escapes from JSON, and keep each number as it is written."""
     try:
-        return msgspec.json.decode(payload)
+        return msgspec.json.encode(_EXACT_JSON.decode(payload))
     except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise SchemaMismatch(f"the bytes do not match their schema: {error}") from None
-
-
-@lru_cache(maxsize=_CACHED_SCHEMAS)
-def _load(definition: Definition) -> Payloads | tuple[int, str]:
-    """Return an error as its code and message, so that a bad schema is not parsed again for each record."""
-    from flyq.schema.formats.parsing import missing_extra
-    from flyq.schema.payloads.loading import load
-
-    try:
-        return load(definition)
-    except FlyqError as error:
-        return error.code, error.message
-    except ImportError as error:
-        return UsageError.code, missing_extra(error).message
-    except Exception as error:  # one schema must not stop the indexing of a partition
-        return InvalidSchema.code, f"the schema cannot be used: {type(error).__name__}: {error!s:.200}"

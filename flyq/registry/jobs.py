@@ -1,13 +1,18 @@
-"""What `checker` and its subprocess, `worker`, send each other."""
+"""What `checker` and `conversion` exchange with their subprocesses, which run `worker`."""
 
 from __future__ import annotations
 
 import msgspec
 
+from flyq.model.limits import MIB
 from flyq.schema.definition import Compatibility, Definition
 
 SECONDS = 10.0
 """The time limit of one job."""
+MAX_RESULT_BYTES = 8 * MIB
+"""The size limit of one converted key or value. A byte can stand for a long name."""
+RESPONSE_BYTES = MIB
+"""The response to `Convert` ends with the result that reaches this size."""
 
 
 class Parse(msgspec.Struct, tag=True):
@@ -25,8 +30,30 @@ class Compare(msgspec.Struct, tag=True):
     level: Compatibility
 
 
+class Load(msgspec.Struct, tag=True):
+    """Prepares a schema for `Convert`. The response is empty."""
+
+    token: bytes
+    definition: Definition
+
+
+class Item(msgspec.Struct, array_like=True):
+    """A `conversion.Task`, with the token of its schema."""
+
+    token: bytes
+    data: bytes
+    encodes: bool
+    message: str
+
+
+class Convert(msgspec.Struct, tag=True):
+    """Converts keys and values. The response lists the first results: bytes, or the code and message of an error."""
+
+    items: list[Item]
+
+
 class Outcome(msgspec.Struct, frozen=True):
-    """The result of a job, unless `error` is the code of a `FlyqError`, whose message is then `text`.
+    """The result of `Parse` or `Compare`, unless `error` is the code of a `FlyqError`, whose message is then `text`.
 
     Attributes:
         text: The schema in the form to store.

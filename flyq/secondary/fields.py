@@ -18,9 +18,10 @@ the schema has not arrived yet. Its batch then gets the term `UNINDEXED`, so tha
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
-from typing import Any, NamedTuple, TypeAlias, cast
+from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 
 import msgspec
 
@@ -33,7 +34,8 @@ from flyq.records.decoding.slices import Slice, Slices, open_slices
 from flyq.records.formats.body import Columns
 from flyq.records.header import BatchHeader
 from flyq.records.message import Headers
-from flyq.registry.decoder import RecordDecoder, prefix_of
+from flyq.registry.conversion import ATTEMPTS, Unprepared
+from flyq.registry.decoder import Field, FieldReader, RecordDecoder, prefix_of
 from flyq.schema.framing import PREFIX_SIZE
 from flyq.secondary.part import MAX_TERM
 
@@ -54,6 +56,7 @@ _TERM_OVERHEAD = 100
 _HEADERS_PER_STEP = 8
 _MAX_INT_BITS = 4_000
 
+_T = TypeVar("_T")
 _HeaderColumn: TypeAlias = Sequence[Headers | None] | None
 _UNREADABLE, _NOT_FRAMED = object(), object()
 _decode_json = msgspec.json.Decoder().decode
@@ -84,6 +87,10 @@ class Extractor:
 
     def __init__(self, fields: Sequence[IndexField], decoder: RecordDecoder | None = None) -> None:
         self._decoder = decoder or RecordDecoder()
+        self._run: Sequence[tuple[memoryview, BatchHeader]] = ()
+        self._reader: FieldReader | None = None
+        """For the current run or slice, once that has had a framed value."""
+        self._may_wait = True
         self.fields = tuple(fields)
         self._needs_only_keys = [field.kind for field in fields] == [KEY]
         self._keys_and_headers = [
@@ -92,11 +99,37 @@ class Extractor:
         self._json = [(field_number, field.path) for field_number, field in enumerate(fields) if field.kind == JSON]
         self._cbor = [(field_number, field.path) for field_number, field in enumerate(fields) if field.kind == CBOR]
 
+    def prepared(self, work: Callable[[], _T]) -> _T:
+        """Call `work`, which opens a batch and extracts its terms. It is repeated after a wait for schemas."""
+        attempts = iter(ATTEMPTS)
+        while True:
+            self._may_wait = next(attempts)
+            try:
+                return work()
+            except Unprepared as unprepared:
+                prepare = unprepared.prepare
+            finally:
+                self._may_wait = True
+            prepare()
+
+    def extract_run(self, batches: Sequence[tuple[memoryview, BatchHeader]]) -> list[list[Extracted]]:
+        """Like `extract_batch`, for one batch or several small ones, whose framed values are decoded together."""
+        self._run = batches if len(batches) > 1 else ()
+        try:
+            return [self.extract_batch(batch, header) for batch, header in batches]
+        finally:
+            self._run, self._reader = (), None
+
     def extract_batch(self, batch: memoryview, header: BatchHeader) -> list[Extracted]:
         """Like `extract`, for a stored batch, but the positions of the records may be missing.
 
         If the batch cannot be decoded, all its records count as failures.
         """
+        if self._json:
+            return self.prepared(partial(self._extract_batch, batch, header))
+        return self._extract_batch(batch, header)
+
+    def _extract_batch(self, batch: memoryview, header: BatchHeader) -> list[Extracted]:
         if header.record_count == 0:
             return [Extracted((), (), 0)] * len(self.fields)
         try:
@@ -154,23 +187,46 @@ class Extractor:
             for number, field in self._keys_and_headers
         }
         if self._json:
-            found |= _document_terms(columns.values, _read_json, self._json, partial(self._read_framed, framing))
+            if not self._run:
+                self._reader = None
+            read_framed = partial(self._read_framed, columns.values, framing)
+            found |= _document_terms(columns.values, _read_json, self._json, read_framed)
         if self._cbor:
             found |= _document_terms(columns.values, _read_cbor, self._cbor)
         return [found[field_number] for field_number in range(len(self.fields))]
 
-    def _read_framed(self, column: _HeaderColumn, position: int, value: bytes) -> Any:
+    def _read_framed(self, values: Sequence[bytes | None], column: _HeaderColumn, position: int, value: bytes) -> Any:
         headers = () if column is None else column[position] or ()
         if not (prefix := prefix_of(value, headers, "value")):
             return _NOT_FRAMED
+        if self._reader is None:
+            self._reader = FieldReader(self._decoder, MAX_DOCUMENT)
+            self._reader.ahead.may_wait = self._may_wait
+            self._reader.expect(_values_of_run(self._run) if self._run else _values(values, column))
         try:
-            return self._decoder.decode(value, headers, "value", MAX_DOCUMENT)
+            return _decode_json(self._reader.json(value, headers, "value"))
         except NotRegistered as error:
             # A JSON object can be read without its schema, which an external registry may have.
             document = _read_json(value[PREFIX_SIZE:]) if len(prefix) == PREFIX_SIZE else None
             return document if type(document) is dict else _Undecoded(error.message)
         except FlyqError as error:
             return _Undecoded(error.message)
+        except (ValueError, RecursionError) as error:  # a number beyond the range of a float, or deep nesting
+            return _Undecoded(f"the data cannot be indexed: {error}")
+
+
+def _values(values: Sequence[bytes | None], column: _HeaderColumn) -> Iterator[Field]:
+    for position, value in enumerate(values):
+        if value is not None:
+            yield value, () if column is None else column[position] or (), "value"
+
+
+def _values_of_run(batches: Sequence[tuple[memoryview, BatchHeader]]) -> Iterator[Field]:
+    for batch, header in batches:
+        if header.record_count:
+            with suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
+                columns = slices[0].columns
+                yield from _values(columns.values, columns.headers)
 
 
 def _key_terms(keys: Sequence[bytes | None] | None) -> Extracted:

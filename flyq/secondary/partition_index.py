@@ -230,9 +230,10 @@ class PartitionIndex:
         self, data: memoryview, limit: int, field_indexes: Sequence[FieldIndex], parts: Sequence[MemoryPart], pace: Pace
     ) -> None:
         """Index the batches that begin below `limit`."""
-        extract = self._extractor(field_indexes).extract_batch
+        extract = self._extractor(field_indexes).extract_run
         for batches in _runs(data, limit):
-            found = [(h, extract(data[at : at + h.batch_length + PREFIX_SIZE], h)) for at, h in batches]
+            extracted = extract([(data[at : at + h.batch_length + PREFIX_SIZE], h) for at, h in batches])
+            found = [(header, terms) for (_, header), terms in zip(batches, extracted, strict=True)]
             with self._lock:
                 is_full = _add_batches(parts, found, limit)
                 for field_index, part in zip(field_indexes, parts, strict=True):

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 
 import msgspec
@@ -260,7 +261,7 @@ class _Search:
         self._pace(header.size)
         if not self._query.read_uncommitted and self._log.is_aborted(header):
             return
-        offsets, undecoded = self._matching(batch, header)
+        offsets, undecoded = self._extractor.prepared(partial(self._matching, batch, header))
         try:
             if offsets:
                 self._accept(batch, header, offsets)

@@ -26,6 +26,7 @@ PAGE_BYTES = 4 * MIB
 DECODED_BYTES = 8 * MIB
 """Filling a page pauses after this many decoded bytes, so that other requests get decompression memory soon."""
 _MAX_HEADER_BYTES = MIB
+_FIELDS = ("key", "value")
 _SCHEMA_WORK_FACTOR, _SCHEMA_WORK_PER_RECORD = 8, 1024
 """Decoding with a schema is slow, so a searched record counts as this many more of the `DECODED_BYTES`."""
 
@@ -71,9 +72,9 @@ class Filter(NamedTuple):
         return self != Filter()
 
     @property
-    def decodes(self) -> bool:
-        """Whether a condition applies to decoded fields."""
-        return self.key_text is not None or self.value_text is not None
+    def fields(self) -> list[str]:
+        """The fields whose conditions apply to their decoded form."""
+        return [name for name, text in (("key", self.key_text), ("value", self.value_text)) if text is not None]
 
     @property
     def required_bytes(self) -> list[bytes]:
@@ -166,6 +167,7 @@ def fill_page(data: Buffer, page: Page, request: PageRequest, end: int, cutoff: 
     records, next_offset, size = list(page.records), page.next, page.size
     backwards, direction, decoded = request.backwards, request.direction, 0
     is_filtered, required = request.filter.is_set, request.filter.required_bytes
+    searched = request.filter.fields
     undecoded, reason, schema_work = list(page.undecoded), page.reason, 0
 
     def ending_at(offset: int) -> tuple[Page, int]:
@@ -174,11 +176,14 @@ def fill_page(data: Buffer, page: Page, request: PageRequest, end: int, cutoff: 
     for position, header in _checked_batches(data, backwards):
         batch = memoryview(data)[position : position + header.size]
         offsets = range(end, next_offset) if backwards else range(next_offset, end)
-        search = request.decoding if request.filter.decodes and _may_be_framed(batch, header) else None
+        search = request.decoding if searched and _may_be_framed(batch, header) else None
         containing = required if search is None else ()
         with open_range(batch, header, offsets, backwards=backwards, containing=containing) as (found, batch_size):
             decoded += batch_size
-            for record in filter(request.filter.matches, found) if is_filtered and search is None else found:
+            candidates = filter(request.filter.matches, found) if is_filtered and search is None else found
+            if request.decoding is not None and header.record_count > 1:
+                candidates = request.decoding.ahead_of(candidates, _FIELDS if search is None else searched)
+            for record in candidates:
                 if search is not None:
                     if schema_work >= DECODED_BYTES:
                         return ending_at(record.offset + backwards)
@@ -254,7 +259,7 @@ def format_record(record: StoredRecord, max_field_bytes: int, decoding: Decoding
         value = _truncate_field(value, max_field_bytes)
         found["headers"].append([name, json_bytes(value)])
         header_budget -= 100 + len(name) + len(value or b"")  # the fixed cost limits the number of tiny headers
-    if decoding is not None and (decoded := decoded_fields(record, ("key", "value"), max_field_bytes, decoding)):
+    if decoding is not None and (decoded := decoded_fields(record, _FIELDS, max_field_bytes, decoding)):
         found["decoded"] = decoded
     return {**found, "cut": sizes} if sizes else found
 

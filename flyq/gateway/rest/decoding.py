@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, NamedTuple, TypeVar
 
-import msgspec
 from aiohttp import web
 
 from flyq.gateway.query import flag
@@ -16,11 +16,14 @@ from flyq.model.limits import MIB
 from flyq.model.request import Peer
 from flyq.records.decoding import budget
 from flyq.records.message import StoredRecord
-from flyq.registry.decoder import RecordDecoder, prefix_of, schema_name
+from flyq.registry.conversion import AHEAD_RECORDS, ATTEMPTS, Unprepared
+from flyq.registry.decoder import FieldReader, RecordDecoder, prefix_of, schema_name
 from flyq.registry.records import Version
 from flyq.schema.framing import schema_id
 
 _MAX_DECODED_BYTES = MIB
+_FIRST_AHEAD_RECORDS = 16
+"""A page may need only a few records of each partition."""
 
 _T = TypeVar("_T")
 
@@ -55,10 +58,20 @@ class Decoding:
 
     def __init__(self, decoder: RecordDecoder, is_visible: Callable[[str], bool]) -> None:
         self._decoder = decoder
+        self._reader = FieldReader(decoder, _MAX_DECODED_BYTES)
         self._is_visible = is_visible
         self._unknown: set[bytes] = set()
         """The prefixes whose schemas the current job has missed."""
         self._outage = ""
+
+    def ahead_of(self, records: Iterable[StoredRecord], names: Sequence[str]) -> Iterator[StoredRecord]:
+        """Yield the records of one batch, in a way that makes `field` faster for the fields `names`."""
+        remaining, count = iter(records), _FIRST_AHEAD_RECORDS
+        while group := _take(remaining, count):
+            fields = ((getattr(record, name), record.headers, name) for record in group for name in names)
+            self._reader.expect(field for field in fields if field[0] is not None)
+            yield from group
+            count = min(2 * count, AHEAD_RECORDS)
 
     def field(self, record: StoredRecord, name: str) -> Decoded | None:
         """Decode the record's "key" or "value", or return None if that is not framed. Call it only within `run`."""
@@ -66,27 +79,35 @@ class Decoding:
         if data is None or not (prefix := prefix_of(data, record.headers, name)):
             return None
         try:
-            text = msgspec.json.encode(self._decoder.decode(data, record.headers, name, _MAX_DECODED_BYTES))
+            text = self._reader.json(data, record.headers, name)
         except NotRegistered as error:
             self._unknown.add(prefix)
             lag = f"schema {schema_name(prefix)} is not known yet: {self._outage}"
             return Decoded(schema_id(prefix), error=lag if self._outage else error.message)
         except FlyqError as error:
             return Decoded(schema_id(prefix), error=error.message)
-        except RecursionError:
-            return Decoded(schema_id(prefix), error="the data is nested too deeply")
         return Decoded(schema_id(prefix) or next((it.id for it in self._decoder.uses(prefix)), None), text)
 
     async def run(self, work: Callable[[], _T]) -> _T:
         """Like `budget.run`, but if `work` has missed a schema, catch up with the registry and run it again."""
         self._unknown.clear()
-        result = await budget.run(None, work)
+        result = await self._run_prepared(work)
         if not self._unknown or self._outage:
             return result
         self._outage = await self._decoder.catch_up()
         if self._outage or any(map(self._decoder.uses, self._unknown)):
-            return await budget.run(None, work)
+            return await self._run_prepared(work)
         return result
+
+    async def _run_prepared(self, work: Callable[[], _T]) -> _T:
+        attempts = iter(ATTEMPTS)
+        while True:
+            self._reader.ahead.may_wait = next(attempts)
+            try:
+                return await budget.run(None, work)
+            except Unprepared as unprepared:
+                prepare = unprepared.prepare
+            await asyncio.to_thread(prepare)
 
     def name_schemas(self, records: Iterable[dict[str, Any]], topic: str) -> None:
         """Add each schema's type, and a subject and version that the client may describe.
@@ -109,6 +130,17 @@ class Decoding:
             if self._is_visible(use.subject):
                 return {"type": use.schema_type, "subject": use.subject, "version": use.version}
         return {"type": uses[-1].schema_type} if uses else {}
+
+
+def _take(records: Iterator[StoredRecord], count: int) -> list[StoredRecord]:
+    """Return the next `count` records, or fewer large ones."""
+    taken, size = [], 0
+    for record in records:
+        taken.append(record)
+        size += len(record.key or b"") + len(record.value or b"")
+        if len(taken) == count or size >= _MAX_DECODED_BYTES:
+            break
+    return taken
 
 
 async def run_decoding(decoding: Decoding | None, work: Callable[[], _T]) -> _T:

@@ -92,9 +92,11 @@ def newest_waiting(
         header = check_batch(data, position, len(data) - position)
         if header.record_count:
             with open_slices(memoryview(data)[position : position + header.size], header) as slices:
-                records = (
+                records: Iterable[StoredRecord] = (
                     r for r in slices.records() if r.offset in offsets and settled.is_waiting(r.offset, r.timestamp)
                 )
+                if decoding is not None:
+                    records = decoding.ahead_of(records, ("key",))
                 listed = (ListedLetter.of(partition, record, decoding) for record in records)
                 letters += reversed(deque(listed, limit - len(letters)))
                 decoded += slices.size

@@ -112,6 +112,11 @@ def hold(lock: BudgetLock) -> Iterator[None]:
         lock.release()
 
 
+def is_held() -> bool:
+    """Return whether this thread holds a budget lock."""
+    return _thread.held is not None
+
+
 async def run(executor: Executor | None, work: Callable[[], _T], *, produce: bool = False) -> _T:
     """Run `work` in `executor`, without ever blocking one of its threads on the budget.
 

@@ -10,8 +10,9 @@ from flyq.cli.admin.schemas.source import parse_level, parse_type
 from flyq.client.schemas.cache import Registered, parse_response
 from flyq.model.errors import FlyqError
 from flyq.records.builder import encode_batch
-from flyq.registry.decoder import RecordDecoder
-from flyq.registry.records import Record, Version, decode_batches
+from flyq.registry.jobs import Item
+from flyq.registry.loaded import LoadedSchemas
+from flyq.registry.records import Version, decode_batches
 from flyq.registry.state import RegistryState
 from flyq.registry.submission import decode_submission
 from flyq.schema import framing
@@ -65,15 +66,16 @@ def _topic_record(data):
 
 
 @cache
-def _decoder():
-    decoder = RecordDecoder()
-    decoder.registry.state.apply([Record(version.key, version) for version in _VERSIONS])
-    return decoder
+def _loaded():
+    """What the broker's subprocess runs."""
+    loaded = LoadedSchemas()
+    for version in _VERSIONS:
+        loaded.load(framing.prefix(version.id), Definition(version.schema_type, version.schema))
+    return loaded
 
 
 def _framed_record(data):
-    if framing.schema_id(data):
-        msgspec.json.encode(_decoder().decode(data, (), "value", 2**20))
+    msgspec.msgpack.encode(_loaded().convert([Item(data[: framing.PREFIX_SIZE], data, False, "")]))
 
 
 def _argument(argument):

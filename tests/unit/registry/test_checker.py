@@ -39,8 +39,9 @@ async def test_a_check_past_its_time_limit_is_a_refusal(checker, monkeypatch):
 
 async def test_a_schema_is_not_blamed_for_a_process_that_died_earlier(checker):
     first = await checker.parse(wide("A"))
-    os.kill(checker._helper._process.pid, signal.SIGKILL)
-    checker._helper._process.wait()
+    process = checker._process._helper._process
+    os.kill(process.pid, signal.SIGKILL)
+    process.wait()
     assert (await checker.parse(wide("B"))).identity != first.identity
 
 

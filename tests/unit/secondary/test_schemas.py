@@ -14,12 +14,14 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.index_fields import index_fields
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
+from flyq.records.decoding import budget
+from flyq.records.formats.compression import codec_number
 from flyq.records.header import parse_header
-from flyq.registry import decoder as decoder_module
+from flyq.registry.conversion import Converter
 from flyq.registry.decoder import RecordDecoder
+from flyq.registry.process import WorkerProcess
 from flyq.registry.records import Version
 from flyq.schema.framing import prefix
-from flyq.schema.payloads import loading
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import Query, search
 from flyq.secondary.verification import check_field
@@ -27,6 +29,8 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
 from tests.support.registry import record
+
+pytestmark = pytest.mark.slow
 
 (FIELD,) = index_fields("json:order")
 VERSION = Version("t-value", 1, 1, record("order")["schema"])
@@ -47,8 +51,8 @@ class Indexed:
     def register(self) -> None:
         self.decoder.registry.state.apply([(VERSION.key, VERSION, None)])
 
-    def append(self, *values: bytes, headers=None) -> None:
-        batch = encode_batch([1] * len(values), None, list(values), headers)
+    def append(self, *values: bytes, headers=None, **options) -> None:
+        batch = encode_batch([1] * len(values), None, list(values), headers, **options)
         if not self.log.ready_to_append(len(batch), 1):
             self.log.prepare_append(len(batch), 1)
         self.log.append(batch, [(0, parse_header(batch))], 1, 1)
@@ -73,7 +77,8 @@ def topic(tmp_path):
     identity = PartitionIdentity("c", 1, "t", 0)
     log = Log.create(OsFileSystem(), f"{tmp_path}/t-0", identity, TopicConfig(segment_bytes=2**23), SystemClock())
     log.begin_epoch(1)
-    yield Indexed(log)
+    yield (indexed := Indexed(log))
+    indexed.decoder.converter.stop()
     log.close(clean=False)
 
 
@@ -103,16 +108,25 @@ def test_records_are_reported_until_their_schema_arrives(topic):
     assert check_field(topic.index, FIELD, 0, no_pace, lambda: False) == ([], -1)
 
 
-def test_a_missing_library_is_reported(topic, monkeypatch):
-    def load(_):
-        raise ImportError("fastavro")
-
-    monkeypatch.setattr(loading, "load", load)
-    monkeypatch.setattr(decoder_module, "_load", decoder_module._load.__wrapped__)
+@pytest.mark.parametrize("batch_records", [1, 60])
+def test_values_share_calls_to_the_subprocess(topic, monkeypatch, batch_records):
+    calls, call = [], WorkerProcess.call
+    monkeypatch.setattr(WorkerProcess, "call", lambda *arguments: calls.append(1) or call(*arguments))
     topic.register()
-    topic.append(avro(1))
+    for first in range(0, 60, batch_records):
+        topic.append(*map(avro, range(first, first + batch_records)))
     topic.build()
-    assert "install FlyQ with [schema]" in topic.find(b"1").undecoded.reason
+    assert len(calls) < 10
+    assert topic.find(b"41").offsets == [41]
+
+
+def test_no_schema_is_loaded_under_the_lock_that_producers_need(topic, monkeypatch):
+    held, load = [], Converter._load
+    monkeypatch.setattr(Converter, "_load", lambda *arguments: held.append(budget.is_held()) or load(*arguments))
+    topic.register()
+    topic.append(avro(7), *[bytes(1000)] * 100, codec=codec_number("zstd"))
+    topic.build()
+    assert held == [False] and topic.find(b"7").offsets == [0]
 
 
 @pytest.mark.parametrize("newest_first", [False, True])
