@@ -22,6 +22,7 @@ from flyq.kafka_import.batches import CHUNK_BYTES, Chunk, Translation, too_large
 from flyq.kafka_import.destination import Destination
 from flyq.kafka_import.plan import PartitionCopy
 from flyq.kafka_import.report import Report
+from flyq.kafka_import.schemas import SchemaIds
 from flyq.kafka_import.source.cluster import Source
 from flyq.kafka_import.source.logs import describe_logs, fetch
 from flyq.kafka_import.state import StateFile
@@ -40,6 +41,7 @@ class Copier:
     ) -> None:
         self._source, self._flyq, self._state, self._report = source, flyq, state, report
         self._clock, self._check_records = clock, check_records
+        self.schema_ids = SchemaIds()
         self._large_response = asyncio.Lock()
         self._translating = asyncio.Lock()
         self._goals: dict[PartitionCopy, int] = {}
@@ -178,6 +180,7 @@ class Copier:
                     log_end=result.high_watermark,
                     check_records=self._check_records,
                 )
+                self.schema_ids.check_records(translation)
             except FlyqError as error:
                 results[copy] = type(error)(error.message)  # the traceback would keep the records in memory
             else:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from flyq.client.api import Client
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restoring.execution import pages, raise_first_error
+from flyq.client.backup.restoring.schemas import read_cluster
 from flyq.client.backup.restoring.survey import closed_log_bounds
 from flyq.kafka_import.batches import Chunk
 from flyq.kafka_import.offsets import GroupPlan
@@ -17,7 +18,9 @@ from flyq.model.errors import OffsetConflict, UnknownTopic
 from flyq.model.messages import backup as b
 from flyq.model.messages.core import AlterTopicsRequest, DeleteTopicsRequest, TopicAlteration
 from flyq.model.messages.offset import AlterGroupRequest, ResetOffsetsRequest
+from flyq.model.names import SCHEMAS_TOPIC
 from flyq.protocol import apis
+from flyq.registry.state import RegistryState
 
 
 class Destination:
@@ -34,6 +37,10 @@ class Destination:
 
     async def metadata(self) -> b.ClusterMetadata:
         return await self._remote.metadata("imports")
+
+    async def registry(self, cluster: b.ClusterMetadata) -> RegistryState:
+        topic = next((topic for topic in cluster.topics if topic.name == SCHEMAS_TOPIC), None)
+        return RegistryState() if topic is None else await read_cluster(self._remote, topic)
 
     async def usable_space(self) -> dict[int, int | None]:
         return await self._remote.usable_space()

@@ -17,6 +17,7 @@ from flyq.kafka_import.offsets import IMPORT_LATER, GroupPlan, compare_offsets, 
 from flyq.kafka_import.partitioners import PartitionerMatcher
 from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy, import_marker, plan_topic
 from flyq.kafka_import.report import Omission, Report
+from flyq.kafka_import.schemas import OVERRIDE_ADVICE, SchemaIds, read_kafka_registry
 from flyq.kafka_import.seen import Observation
 from flyq.kafka_import.settings import ALWAYS_COPIED, effective
 from flyq.kafka_import.sizes import estimate_additions
@@ -60,6 +61,7 @@ class Options:
     named_groups: bool = False
     finish: bool = False
     allow_unfinished_jobs: bool = False
+    allow_other_schemas: bool = False
     check_records: bool = False
     from_start: tuple[str, ...] = ()
     allow_unknown_groups: bool = False
@@ -97,6 +99,7 @@ class ImportRun:
         if not self._names:
             raise UnknownTopic("there is no topic to import; Kafka lists only those that its user may describe")
         await self._plan_topics(cluster)
+        await self._compare_schemas(cluster)
         self._sources, now_ms = self._state.sources(cluster.cluster_id), self._clock.wall_ms()
         listed = await read_groups(self._source, self._options.select_groups)
         self._observation = Observation(self._source.cluster_id, now_ms, listed)
@@ -192,6 +195,23 @@ class ImportRun:
             except FlyqError as error:
                 self.report.fail(name, error)
 
+    async def _compare_schemas(self, cluster: ClusterMetadata) -> None:
+        """Fail the topics whose ids would change their meaning, if this run does not bring Kafka's registry along."""
+        is_left_out = SCHEMAS_TOPIC in self._source.topics and SCHEMAS_TOPIC not in self._names
+        if not is_left_out or self._options.allow_other_schemas or not self.closed_topics():
+            return
+        try:
+            registries = await read_kafka_registry(self._source), await self._flyq.registry(cluster)
+        except FlyqError as error:
+            problem = f"Kafka's schema ids cannot be compared with FlyQ's: {error.message}"
+            raise type(error)(f"{problem}; {OVERRIDE_ADVICE}") from None
+        self._copier.schema_ids = SchemaIds(*registries)
+        for topic in self.closed_topics():
+            try:
+                self._copier.schema_ids.check_subjects(topic.name)
+            except FlyqError as error:
+                self._fail(topic, error)
+
     async def _read_groups(self, topics: list[TopicCopy]) -> list[SourceGroup]:
         return self._groups_of(topics, await read_groups(self._source, self._options.select_groups))
 
@@ -229,11 +249,6 @@ class ImportRun:
         warn = self.report.warn
         if any(topic.topic_id == NO_UUID for topic in self._source.topics.values()):
             warn("Kafka reports no topic ids, so a topic that is recreated during the import can go unnoticed")
-        is_imported = any(t.name == SCHEMAS_TOPIC and is_import_marker(t.restored_from) for t in cluster.topics)
-        if SCHEMAS_TOPIC in self._source.topics and SCHEMAS_TOPIC not in self._names and not is_imported:
-            warn(
-                f"{SCHEMAS_TOPIC} is not selected, so the schema ids in imported records will be unknown or wrong here"
-            )
         for other in cluster.topics:
             if other.incomplete and is_import_marker(other.restored_from) and other.name not in self._names:
                 warn(f"{other.name} stays closed: an import created it, but it is not selected or no longer in Kafka")

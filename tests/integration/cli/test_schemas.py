@@ -142,6 +142,41 @@ def test_an_export_has_the_schemas_and_pruning_keeps_them(flyq, schemas, form):
         assert flyq("admin", "export", "--format", form, "-b", other.bootstrap_servers).out == exported
 
 
+def money(*fields, **defaults):
+    listed = [{"name": name, "type": "long"} for name in fields]
+    listed += [{"name": name, "type": "long", "default": value} for name, value in defaults.items()]
+    return json.dumps({"type": "record", "name": "Money", "fields": listed})
+
+
+@pytest.mark.parametrize("form", ["toml", "yaml", "json"])
+def test_an_export_keeps_what_each_reference_means(flyq, tmp_path, form):
+    def register(subject, schema, *more):
+        (tmp_path / "new.avsc").write_text(schema)
+        assert flyq("admin", "schemas", "register", subject, "new.avsc", *more).code == 0
+
+    def shown(*arguments):
+        return json.loads(flyq("admin", "schemas", "show", *arguments, "--format", "json").out)
+
+    # The last version cannot read the referenced one, which only the versions in between allow.
+    for schema in (money("cents", "old"), money("cents"), money("cents", fee=0), latest := money("cents", "fee")):
+        register("money", schema)
+    register("orders-value", order(total={"type": "Money"}), "--reference", "Money=money:2")
+    exported = flyq("admin", "export", "--format", form).out
+    assert flyq("admin", "apply", "-", "-y", stdin=exported) == (0, b"nothing to change\n", "")
+    with FlyqBroker() as empty, FlyqBroker() as ahead:
+        there = ("-b", empty.bootstrap_servers)
+        assert flyq("admin", "apply", "-", "-y", *there, stdin=exported).code == 0
+        [reference] = shown("orders-value", *there)["references"]
+        referenced = shown("money", "--version", str(reference["version"]), *there)
+        assert json.loads(referenced["schema"]) == json.loads(money("cents"))
+        assert json.loads(shown("money", *there)["schema"]) == json.loads(latest)
+        assert flyq("admin", "apply", "-", "-y", *there, stdin=exported) == (0, b"nothing to change\n", "")
+
+        register("money", latest, "-b", ahead.bootstrap_servers)
+        refused = flyq("admin", "apply", "-", "-y", "-b", ahead.bootstrap_servers, stdin=exported)
+        assert refused.code == 2 and "would become its latest" in refused.err
+
+
 def test_mistakes_name_their_entries(flyq):
     entries = {
         "a": ({}, "give one of"),
@@ -153,6 +188,10 @@ def test_mistakes_name_their_entries(flyq):
         "g": ({"file": "absent.avsc"}, "absent.avsc"),
         "h": ({"schema": "{", "type": "json"}, "not JSON"),
         "i": ({"file": "1.avsc", "references": {"x": "unknown"}}, "'unknown' not found"),
+        "j": ({"file": "1.avsc", "earlier": {"one": {"file": "1.avsc"}}}, "a version in earlier"),
+        "k": ({"file": "1.avsc", "earlier": {"1": {"schema": FIRST}}}, "earlier.1: schema needs its type"),
+        "l": ({"file": "bad.avsc", "earlier": {"1": {"file": "1.avsc"}}}, "incompatible"),
+        "m": ({"compatibility": "full", "earlier": {"1": {"file": "1.avsc"}}}, "give one of"),
     }
     for name, (entry, message) in entries.items():
         done = flyq("admin", "apply", "-", "-y", stdin=json.dumps({"schemas": {name: entry}}).encode())

@@ -143,11 +143,27 @@ async def test_replacing_all_topics_keeps_later_schemas(source, location):
 async def test_an_import_from_kafka_carries_the_schemas(tmp_path, monkeypatch):
     async with migration(tmp_path, monkeypatch) as m:
         schema_id = await Registry(str(m.old._bootstrap[0])).register("orders-value", record("a"))
-        assert any(
-            "_schemas is not selected" in warning
-            for warning in (await m.run(select_topics=lambda _: ["orders"])).report.warnings
-        )
         assert not (await m.run(finish=True)).report.problems
         registry = Registry(m.destination.address)
         assert await registry.schema(schema_id) == record("a")["schema"]
         assert await registry.register("orders-value", record()) > schema_id + 1
+
+
+@pytest.mark.parametrize("subject", ["orders-value", "shop.Order"])
+@pytest.mark.parametrize(("in_flyq", "problem"), [("", "is unknown"), ("b", "is another schema"), ("a", "")])
+async def test_an_import_that_would_leave_ids_wrong_fails(tmp_path, monkeypatch, subject, in_flyq, problem):
+    async with migration(tmp_path, monkeypatch) as m:
+        schema_id = await Registry(str(m.old._bootstrap[0])).register(subject, record("a"))
+        if in_flyq:
+            assert await Registry(m.destination.address).register("other", record(in_flyq)) == schema_id
+        await m.old.admin.create_topics({"plain": {"num_partitions": 1}})
+        async with m.old.producer(compression="zstd") as producer:
+            await producer.send_and_wait("orders", framed(schema_id))
+            await producer.send_and_wait("plain", framed(schema_id + 1))
+        await m.run(select_topics=lambda _: ["plain"], finish=True)
+        options = {"select_topics": lambda _: ["orders"], "finish": True}
+        if problem:
+            run = await m.run("orders", **options)
+            [error] = run.report.problems.values()
+            assert f"schema id {schema_id}, which {problem}" in error.message and not run.topics[0].is_open
+        assert (await m.run(allow_other_schemas=bool(problem), **options)).topics[0].is_open

@@ -49,7 +49,7 @@ async def select_schemas(
         return options if options.topics is None else options._replace(topics=[*options.topics, SCHEMAS_TOPIC])
     # Replacing the registry would lose the schemas of the records that stay, or that --replace sets aside.
     if options.topics is None and options.replace and not existing.incomplete:
-        return options._replace(keeps_schemas=(await _read_cluster(remote, existing)).is_claimed)
+        return options._replace(keeps_schemas=(await read_cluster(remote, existing)).is_claimed)
     return options
 
 
@@ -60,7 +60,7 @@ async def plan_schemas(remote: Remote, directory: BackupDirectory, manifest: Man
     if any(topic.partitions is manifest.partitions[SCHEMAS_TOPIC] for topic in plan.topics):
         return
     existing = _topic_in(await remote.metadata())
-    current = RegistryState() if existing is None else await _read_cluster(remote, existing)
+    current = RegistryState() if existing is None else await read_cluster(remote, existing)
     backup = await asyncio.to_thread(_read_backup, directory, manifest.partitions[SCHEMAS_TOPIC][0])
     differing = await asyncio.to_thread(differing_ids, backup, current)
     reused = await asyncio.to_thread(reused_ids, backup, current)
@@ -95,7 +95,8 @@ async def restore_schemas(remote: Remote, schemas: list[RestoredSchema]) -> None
         await remote.send(apis.ALTER_SCHEMAS, AlterSchemasRequest(Alteration.RESTORE), msgspec.json.encode(schema))
 
 
-async def _read_cluster(remote: Remote, topic: ExportedTopic) -> RegistryState:
+async def read_cluster(remote: Remote, topic: ExportedTopic) -> RegistryState:
+    """Return what the cluster's `_schemas` holds, even if that topic is closed."""
     state, offset = RegistryState(), 0
     while True:
         request = ExportRecordsRequest(topic.topic_id, 0, offset, cut=remote.index)
@@ -122,11 +123,11 @@ async def _used_ids(
     """Return the `wanted` ids that a partition uses. It reads one chunk per step, so that it can be interrupted."""
     chunks, used = directory.read_files(partition.files), set[int]()
     while chunk := await asyncio.to_thread(partial(next, chunks, None)):
-        used |= wanted & await asyncio.to_thread(_ids_in, chunk.data, partition.start_offset, backup)
+        used |= wanted & await asyncio.to_thread(ids_in, chunk.data, partition.start_offset, backup)
     return used
 
 
-def _ids_in(data: Buffer, start: int, backup: RegistryState) -> set[int]:
+def ids_in(data: Buffer, start: int, backup: RegistryState) -> set[int]:
     """Return the ids that the records from offset `start` on name."""
     ids: set[int | None] = set()
     prefixes: set[bytes] = set()
