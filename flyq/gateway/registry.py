@@ -13,9 +13,10 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import http_handler, number
 from flyq.gateway.query import flag
+from flyq.gateway.registry_protobuf import for_client, from_client
 from flyq.gateway.request_body import BodyReader, defer_continue
 from flyq.gateway.upgrade import peer_of
-from flyq.model.errors import FlyqError, InvalidSchema, NotRegistered, UsageError
+from flyq.model.errors import FlyqError, InvalidSchema, NotRegistered
 from flyq.model.messages.core import Message
 from flyq.model.messages.registry import (
     LATEST,
@@ -29,6 +30,7 @@ from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
 from flyq.protocol.request import Reply, Request
 from flyq.registry.errors import DETAIL, Code
+from flyq.registry.queries import DEFAULT_CONTEXT_NAME
 from flyq.registry.submission import MAX_ID, MAX_SUBJECT, decode_submission
 from flyq.schema.definition import SchemaType
 
@@ -37,7 +39,6 @@ CONTENT_TYPE = "application/vnd.schemaregistry.v1+json"
 _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff", "Content-Type": CONTENT_TYPE}
 _MAX_SETTING_BYTES = 4096
 _BASIC_CHALLENGE = 'Basic realm="FlyQ", charset="UTF-8"'
-_CODES = {InvalidSchema: Code.INVALID_SCHEMA, UsageError: 50101}
 
 _SUBJECT = "{subject:[^/]+}"
 _VERSIONS = f"/subjects/{_SUBJECT}/versions"
@@ -47,6 +48,7 @@ _QUERIES = {
     "/schemas/ids/{id}": Query.SCHEMA,
     "/schemas/ids/{id}/versions": Query.USES,
     "/schemas/guids/{guid}": Query.SCHEMA,
+    "/schemas/guids/{guid}/ids": Query.IDS,
     "/subjects": Query.SUBJECTS,
     _VERSIONS: Query.VERSIONS,
     _VERSION: Query.VERSION,
@@ -84,6 +86,7 @@ class RegistryApi:
             *(("GET", path, partial(self._describe, query)) for path, query in _QUERIES.items()),
             *((method, path, partial(self._alter, change)) for (method, path), change in _ALTERATIONS.items()),
             ("GET", "", partial(_constant, {})),
+            ("GET", "/contexts", partial(_constant, [DEFAULT_CONTEXT_NAME])),
             ("GET", "/schemas/types", partial(_constant, list(SchemaType))),
             ("GET", "/schemas/ids/{id}/schema", partial(self._schema_only, Query.SCHEMA)),
             ("GET", "/schemas/ids/{id}/subjects", self._subjects_of_id),
@@ -107,7 +110,8 @@ class RegistryApi:
         return bytes(reply.payload[0])
 
     async def _query(self, query: Query, request: web.Request, body: bytes = b"") -> bytes:
-        return await self._call(request, apis.DESCRIBE_SCHEMAS, _query_of(query, request), body)
+        body = body and from_client(request, body)
+        return for_client(request, await self._call(request, apis.DESCRIBE_SCHEMAS, _query_of(query, request), body))
 
     async def _describe(self, query: Query, request: web.Request) -> web.Response:
         return _response(await self._query(query, request))
@@ -133,17 +137,20 @@ class RegistryApi:
     async def _register(self, request: web.Request) -> web.Response:
         message = RegisterSchemaRequest(_subject_of(request) or "")
         async with self._bodies.read(request, peer_of(request)) as body:
-            data = bytes(body.data)
-            submission = decode_submission(data)
+            submission = decode_submission(bytes(body.data))
+            data = from_client(request, bytes(body.data))
             version = b""
             # Producers register their schemas at every start. That is no change, so it needs no leader and no audit.
             if submission.chosen_id is None and (submission.version or 0) <= 0:
-                lookup = DescribeSchemasRequest(Query.LOOKUP, message.subject)
+                lookup = DescribeSchemasRequest(Query.LOOKUP, message.subject, exact=True)
                 with contextlib.suppress(NotRegistered):
                     version = await self._call(request, apis.DESCRIBE_SCHEMAS, lookup, data)
             version = version or await self._call(request, apis.REGISTER_SCHEMA, message, data)
         # Clients cache this text under the id, and Python's reads Protobuf only in the form that it has sent.
-        return _response(msgspec.json.encode(msgspec.json.decode(version) | {"schema": submission.schema}))
+        fields = msgspec.json.decode(version) | {"schema": submission.schema}
+        if not submission.references:  # the text may have written them out
+            fields.pop("references", None)
+        return _response(msgspec.json.encode(fields))
 
     async def _alter(self, alteration: Alteration, request: web.Request) -> web.Response:
         permanent, force = flag(request.query, "permanent"), flag(request.query, "force")
@@ -214,7 +221,7 @@ def is_registry(request: web.Request) -> bool:
 
 def registry_error(request: web.Request, error: FlyqError, status: int) -> web.Response:
     """Return an error in the registry's format. `status` applies unless the error has a number of its own."""
-    code = error.details.get(DETAIL) or _CODES.get(type(error))
+    code = error.details.get(DETAIL) or (Code.INVALID_SCHEMA if isinstance(error, InvalidSchema) else None)
     if code is None:
         # Clients take 404 with a longer number as proof that a schema does not exist.
         code = status * 100 + 1 if status in (401, 403, 500, 503) else status

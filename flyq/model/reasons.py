@@ -38,6 +38,7 @@ REMOVAL_FAILED = "removal-failed"
 REMOTE_STORE = "remote-store"  # the objects of tiered topics cannot be uploaded, read or removed
 REMOTE_COMPARISON = "remote-comparison"  # the store has objects beyond the end of a log, or cannot be listed
 REMOTE_OBJECTS = "remote-objects"  # tiered topics have very many objects
+SCHEMA_EXTRA = "schema-extra"  # a broker lacks the libraries that the registry needs
 
 BOOTSTRAP_UNREACHABLE = "bootstrap-unreachable"
 NOT_FLYQ = "not-flyq"

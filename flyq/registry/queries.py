@@ -11,6 +11,8 @@ from flyq.registry.errors import Code
 from flyq.registry.records import Version
 from flyq.registry.state import RegistryState
 
+DEFAULT_CONTEXT_NAME = "."
+
 Visible = Callable[[str], bool]
 """Returns whether the client may see a subject."""
 
@@ -52,6 +54,8 @@ def listing(state: RegistryState, request: DescribeSchemasRequest, visible: Visi
     if request.query is Query.USES:
         uses = [it for it in require_schema(state, request) if (deleted or not it.deleted) and visible(it.subject)]
         items = [{"subject": it.subject, "version": it.version} for it in sorted(uses, key=_position)]
+    elif request.query is Query.IDS:
+        items = [{"context": DEFAULT_CONTEXT_NAME, "id": it.id} for it in state.with_guid(request.guid.lower())[-1:]]
     elif request.query is Query.VERSIONS:
         versions = require_versions(state, subject, deleted=deleted)
         items = [it.version for it in versions if it.deleted or not request.deleted_only]

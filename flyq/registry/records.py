@@ -6,7 +6,6 @@ FlyQ adds `Claim` and `DeletedId`, whose key type other registries ignore, and a
 from __future__ import annotations
 
 import base64
-import hashlib
 import logging
 import uuid
 from collections.abc import Iterable, Iterator
@@ -21,7 +20,10 @@ from flyq.records.builder import BatchBuilder
 from flyq.records.decoding.slices import open_slices
 from flyq.records.header import iter_headers
 from flyq.records.message import StoredRecord
+from flyq.registry.guids import content_digest
 from flyq.schema.definition import Compatibility, Reference, SchemaType
+from flyq.schema.formats.identity import variant_of
+from flyq.schema.formats.protobuf_maps import as_legacy
 
 _log = logging.getLogger("flyq.registry")
 
@@ -29,6 +31,8 @@ SCHEMA, CONFIG, MODE, NOOP = "SCHEMA", "CONFIG", "MODE", "NOOP"
 DELETE_SUBJECT, CLEAR_SUBJECT = "DELETE_SUBJECT", "CLEAR_SUBJECT"
 CONTEXT_PREFIX = ":."
 """Starts a subject in one of Confluent's contexts. Each context has its own ids, so FlyQ ignores their records."""
+DEFAULT_CONTEXT = ":.:"
+"""As a subject, it stands for all that are in no other context."""
 _IDENTITY_HEADER = "flyq.identity"
 
 
@@ -46,8 +50,9 @@ class Key(msgspec.Struct, frozen=True, gc=False):
 
 
 class Version(msgspec.Struct, frozen=True, rename="camel", gc=False):
-    """One version of a subject. Only other registries write `metadata`, `rule_set` and `md5`.
+    """One version of a subject. Only other registries write `metadata` and `rule_set`.
 
+    `md5` is set if the GUID may not follow from the rest.
     `identity` is that of `flyq.schema.formats` when the version was registered, or empty.
     """
 
@@ -73,14 +78,15 @@ class Version(msgspec.Struct, frozen=True, rename="camel", gc=False):
         """What its id stands for."""
         return self.schema_type, self.schema, self.references or ()
 
+    def has_references_of(self, other: Version) -> bool:
+        """Return whether two versions have the same references, in any order."""
+        return set(self.references or ()) == set(other.references or ())
+
     def guid(self) -> str:
         """Return the name of the schema in record headers, which Confluent derives from its content."""
         if self.md5:
             return str(uuid.UUID(bytes=base64.b64decode(self.md5)))
-        digest = hashlib.md5(self.schema.encode(), usedforsecurity=False)
-        for reference in self.references or ():
-            digest.update((reference.name + reference.subject).encode() + reference.version.to_bytes(4, signed=True))
-        return str(uuid.UUID(bytes=digest.digest()))
+        return str(uuid.UUID(bytes=content_digest(self.schema, self.references or (), self.metadata, self.rule_set)))
 
     def schema_fields(self) -> dict[str, Any]:
         """Return the JSON fields that do not depend on the subject."""
@@ -126,6 +132,12 @@ class DeletedSubject(msgspec.Struct, frozen=True):
     version: int = 2**31 - 1
 
 
+class ClearedSubject(msgspec.Struct, frozen=True):
+    """Removes the soft-deleted versions of a subject, or of all. Confluent writes it before an import."""
+
+    subject: str | None = None
+
+
 class Claim(msgspec.Struct, frozen=True):
     """Ends each of FlyQ's writes, so a topic whose last record is something else has another writer.
 
@@ -158,9 +170,10 @@ class DeletedId(msgspec.Struct, frozen=True, gc=False):
 
     def stood_for(self, version: Version) -> bool:
         """Return whether a version is known to have the deleted schema."""
-        if self.identity and version.identity:
-            return self.identity == version.identity
-        return self.guid == version.guid()
+        if self.identity and self.identity == version.identity:
+            return True
+        # Another release may compute another identity. A GUID covers the names of references, but not their schemas.
+        return self.guid == version.guid() and not (self.identity and version.identity and version.references)
 
 
 class Record(NamedTuple):
@@ -184,7 +197,7 @@ _VALUE_DECODERS: dict[str, msgspec.json.Decoder[Any]] = {
     CONFIG: msgspec.json.Decoder(Config),
     MODE: msgspec.json.Decoder(ModeValue),
     DELETE_SUBJECT: msgspec.json.Decoder(DeletedSubject),
-    CLEAR_SUBJECT: msgspec.json.Decoder(DeletedSubject),
+    CLEAR_SUBJECT: msgspec.json.Decoder(ClearedSubject),
 }
 _CLAIM_DECODER, _DELETED_ID_DECODER = msgspec.json.Decoder(Claim), msgspec.json.Decoder(DeletedId)
 
@@ -222,12 +235,13 @@ def _value_decoder(key: Key) -> msgspec.json.Decoder[Any] | None:
 
 def _decode(record: StoredRecord) -> Record:
     key = _decode_key(record.key or b"")
-    if (decoder := _value_decoder(key)) is None or (key.subject or "").startswith(CONTEXT_PREFIX):
+    clears_all = key == Key(CLEAR_SUBJECT, DEFAULT_CONTEXT)
+    if (decoder := _value_decoder(key)) is None or ((key.subject or "").startswith(CONTEXT_PREFIX) and not clears_all):
         return _IGNORED
     value = decoder.decode(record.value) if record.value else None
     if isinstance(value, Version):
         identity = dict(record.headers or ()).get(_IDENTITY_HEADER) or b""
-        value = replace(value, identity=bytes(identity).decode())
+        value = _with_numbering(replace(value, identity=bytes(identity).decode()))
         value.guid()  # refuses a malformed digest or reference
         key = value.key
     if record.key == key.encode():
@@ -236,6 +250,15 @@ def _decode(record: StoredRecord) -> Record:
     if value is not None and msgspec.json.decode(stored_key, type=_Sequenced).seq not in (None, record.offset):
         return _IGNORED
     return Record(key, value, stored_key)
+
+
+def _with_numbering(version: Version) -> Version:
+    """Keep the meaning of a Protobuf schema from FlyQ 0.12.0, whose identities have no variant, and keep its GUID."""
+    if version.schema_type is not SchemaType.PROTOBUF or not version.identity or variant_of(version.identity):
+        return version
+    if (text := as_legacy(version.schema)) == version.schema:
+        return version
+    return replace(version, schema=text, md5=base64.b64encode(uuid.UUID(version.guid()).bytes).decode())
 
 
 def encode_batch(records: Iterable[Record], now_ms: int) -> bytearray:

@@ -14,6 +14,8 @@ from flyq.registry.records import Mode, Record, Version
 from flyq.registry.state import RegistryState
 from flyq.registry.submission import MAX_ID, Submission, check_subject
 from flyq.schema.definition import Compatibility
+from flyq.schema.formats.identity import digest_of, is_ambiguous, variant_of
+from flyq.schema.formats.protobuf_maps import Numbering, has_entries
 
 
 class Registrar:
@@ -50,8 +52,9 @@ class Registrar:
         """Return the highest of `versions` that has the same schema, however it is formatted."""
         given = self._given
         candidates = [it for it in reversed(versions) if _may_be_equal(it, given)]
-        if found := next((it for it in candidates if it.schema == given.schema), None):
-            return found
+        for candidate in candidates:
+            if candidate.schema == given.schema and candidate.has_references_of(given):
+                return candidate
         if not candidates:
             return None
         wanted = await self._parsed(is_new=False)
@@ -59,9 +62,33 @@ class Registrar:
             return found
         # Other registries store no identity, and that of another release may differ.
         for candidate in candidates:
-            if await self._identity(candidate) == wanted.identity:
+            if self._matches(wanted.identity, await self._identity(candidate) or ""):
                 return candidate
         return None
+
+    def _matches(self, wanted: str, stored: str) -> bool:
+        if variant_of(stored) == Numbering.LEGACY.name and not has_entries(self._given.schema):
+            return digest_of(wanted) == digest_of(stored)  # every writer but Java may be using it already
+        return wanted == stored
+
+    async def look_up(self, versions: list[Version]) -> Version:
+        """Like `find`, for a writer that does not register. Raises `NotRegistered`.
+
+        Its Protobuf message indexes may count maps in the other way, if readers can tell that from each record.
+        """
+        if (found := await self.find(versions)) is not None:
+            return found
+        candidates = [it for it in reversed(versions) if _may_be_equal(it, self._given)]
+        wanted = (await self._parsed(is_new=False)).identity if candidates else ""
+        for candidate in candidates if variant_of(wanted) else ():
+            if digest_of(await self._identity(candidate) or "") == digest_of(wanted):
+                if not is_ambiguous(wanted):
+                    return candidate
+                raise Code.NO_SCHEMA.error(
+                    f"Schema not found. Version {candidate.version} is the same file, but numbers the nested messages "
+                    "after a map differently; let the writer register its schema, or declare the map after them"
+                )
+        raise Code.NO_SCHEMA.error("Schema not found")
 
     async def _identity(self, version: Version) -> str | None:
         state = self._state
@@ -150,5 +177,6 @@ class Registrar:
         return replace(uses[0], subject=new.subject, version=new.version, deleted=False)
 
 
-def _may_be_equal(first: Version, second: Version) -> bool:
-    return first.schema_type is second.schema_type and (first.references or ()) == (second.references or ())
+def _may_be_equal(stored: Version, given: Version) -> bool:
+    """A schema without references may have written out those of the stored one."""
+    return stored.schema_type is given.schema_type and (not given.references or stored.has_references_of(given))

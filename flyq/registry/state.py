@@ -104,7 +104,11 @@ class RegistryState:
                 if version.version <= value.version:
                     self._replace(version, replace(version, deleted=True))
         elif key.keytype == r.CLEAR_SUBJECT and value is not None:
-            for version in self.versions(value.subject, deleted=True):
+            self._clear(value.subject)
+
+    def _clear(self, subject: str | None) -> None:
+        for name in list(self.subjects) if subject in (None, "", r.DEFAULT_CONTEXT) else [subject]:
+            for version in self.versions(name or "", deleted=True):
                 if version.deleted:
                     self._replace(version, None)
 
@@ -171,7 +175,7 @@ class RegistryState:
             if version.content == wanted.content and not (version.metadata or version.rule_set):
                 return version
         for version in self._by_identity.get(wanted.identity):
-            if version.schema_type is wanted.schema_type and version.references == wanted.references:
+            if version.schema_type is wanted.schema_type and version.has_references_of(wanted):
                 return version
         return None
 

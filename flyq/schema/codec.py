@@ -13,6 +13,7 @@ from flyq.model.inputs.text import decode_text
 from flyq.model.limits import MAX_SCHEMA_BYTES
 from flyq.schema.definition import Definition, SchemaType
 from flyq.schema.derive import definition_of
+from flyq.schema.formats.parsing import parse_new
 from flyq.schema.model_classes import is_message_class
 from flyq.schema.payloads.base import Payloads
 from flyq.schema.payloads.loading import load
@@ -43,6 +44,8 @@ def own_schema(model: Any, format: str | None, definition: Any) -> OwnSchema | U
         if is_message_class(model):
             raise UsageError("a generated Protobuf class contains its schema; omit definition")
         given = _given(definition, kind)
+        if given.type is not SchemaType.AVRO:  # a subject may have a faulty Avro schema, which can still be written
+            parse_new(given)
         return OwnSchema(given, load(given), is_derived=False)
     if model is Any:
         if kind is not None:

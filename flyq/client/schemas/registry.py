@@ -20,6 +20,7 @@ from flyq.client.schemas.native_requests import native_request
 from flyq.model.errors import FlyqError, RegistryUnavailable, UnknownApi, UnsupportedVersion, may_be_written
 from flyq.model.messages.registry import SchemasResponse
 from flyq.protocol.apis import ALTER_SCHEMAS
+from flyq.schema.formats.protobuf_maps import as_legacy
 
 _FIRST_PAUSE, _MAX_PAUSE = 0.05, 1.0
 MAX_SERVERS_PER_TIMEOUT = 3
@@ -130,7 +131,8 @@ async def _ask_brokers(cluster: Cluster, method: str, path: str, body: Any, para
             tried.add(connection.hello.broker_id)
             name = f"broker {connection.hello.broker_id}"
             _, answer = await cluster.request(connection, api, message, SchemasResponse, timeout=seconds, body=payload)
-            return msgspec.json.decode(answer)
+            document = msgspec.json.decode(answer)
+            return _from_previous_release(document) if connection.hello.broker_version == "0.12.0" else document
         except (UnknownApi, UnsupportedVersion):
             failures[name] = RegistryUnavailable("its release has no schema registry", {NO_REGISTRY: True})
         except FlyqError as error:
@@ -141,3 +143,12 @@ async def _ask_brokers(cluster: Cluster, method: str, path: str, body: Any, para
             if not name:
                 break
     raise unavailable(failures)
+
+
+def _from_previous_release(document: Any) -> Any:
+    """Mark a Protobuf schema's numbering of messages, as later brokers do."""
+    if isinstance(document, list):
+        return list(map(_from_previous_release, document))
+    if isinstance(document, dict) and document.get("schemaType") == "PROTOBUF":
+        return document | {"schema": as_legacy(document["schema"])}
+    return document

@@ -15,7 +15,7 @@ from flyq.kafka.tables import metadata as t
 from flyq.model.errors import METADATA_BEHIND, FlyqError, InvalidName, NotReady, UnknownTopic
 from flyq.model.limits import MAX_TOPIC_NAME, MAX_TOPICS_PER_REQUEST
 from flyq.model.messages import core as m
-from flyq.model.names import is_internal
+from flyq.model.names import SCHEMAS_TOPIC, is_internal
 from flyq.model.security import CLUSTER, ResourceKind
 
 _CREATE_TIMEOUT_MS = 2_000
@@ -112,7 +112,9 @@ async def _describe_ids(call: Call, uuids: list[bytes]) -> list[t.MetadataTopic]
 
 async def _create_missing(call: Call, topics: list[t.MetadataTopic]) -> list[t.MetadataTopic]:
     unknown = kafka_code(UnknownTopic.code)
-    names = [topic.name for topic in topics if topic.name and topic.error_code == unknown][:_MAX_AUTO_CREATED_TOPICS]
+    missing = [topic.name for topic in topics if topic.name and topic.error_code == unknown]
+    # A registry creates its own topic. FlyQ's would take any other for that of an external one.
+    names = [name for name in missing if name != SCHEMAS_TOPIC][:_MAX_AUTO_CREATED_TOPICS]
     if not names:
         return topics
     wanted = [m.NewTopic(name, call.broker.settings.num_partitions) for name in names]

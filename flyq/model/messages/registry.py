@@ -16,6 +16,7 @@ class Query(StrEnum):
     SCHEMA = "schema"
     SCHEMAS = "schemas"
     USES = "uses"
+    IDS = "ids"
     SUBJECTS = "subjects"
     SUMMARIES = "summaries"
     VERSIONS = "versions"
@@ -37,6 +38,7 @@ class DescribeSchemasRequest(Message):
         latest_only: List only the highest version of each subject.
         serialized: Return Protobuf as a file descriptor in base64.
         inherited: For a subject without its own setting, return the registry's.
+        exact: Look up only a version that a registration would return.
     """
 
     query: Query = Query.SUBJECTS
@@ -52,6 +54,7 @@ class DescribeSchemasRequest(Message):
     inherited: bool = False
     offset: Number = 0
     limit: Number | None = None
+    exact: bool = False
 
 
 class RegisterSchemaRequest(Message):

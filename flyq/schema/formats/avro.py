@@ -10,7 +10,7 @@ from fastavro.schema import SchemaParseException, UnknownType
 
 from flyq.model.errors import InvalidSchema
 from flyq.schema.definition import Definition
-from flyq.schema.formats import avro_changes
+from flyq.schema.formats import avro_changes, avro_spelling
 from flyq.schema.formats.base import ParsedSchema, cause, compact_json, digest, load_json
 
 _MALFORMED = (SchemaParseException, LookupError, TypeError, ValueError, AttributeError)  # fastavro assumes the shape
@@ -27,14 +27,14 @@ class AvroSchema(ParsedSchema):
         self._source = definition.text
         named: dict[str, Any] = {}
         for name, text in definition.imports:
-            _parse(load_json(text, f"the reference {name!r}"), named)
-        own = _parse(load_json(definition.text, "the schema"), named)
+            _parse(_load(text, f"the reference {name!r}"), named)
+        own = _parse(_load(definition.text, "the schema"), named)
         self._document = _self_contained(own, named, set())
         self.parsed: Any = _parse(self._document, {})
 
     @cached_property
     def identity(self) -> str:
-        return digest("avro", self._document)
+        return digest("avro", avro_spelling.canonical(self._document))
 
     @property
     def text(self) -> str:
@@ -45,7 +45,17 @@ class AvroSchema(ParsedSchema):
         avro_changes.load(self._document, check_names=True)
 
     def problems_reading(self, writer: Self) -> list[str]:
-        return avro_changes.problems(avro_changes.load(self._document), avro_changes.load(writer._document))
+        return avro_changes.problems(self._comparable, writer._comparable)
+
+    @cached_property
+    def _comparable(self) -> Any:
+        return avro_changes.load(self._document)
+
+
+def _load(text: str, what: str) -> Any:
+    document = load_json(text, what)
+    avro_spelling.ignore_invalid_decimals(document)
+    return document
 
 
 def _parse(document: Any, named: dict[str, Any], *, check_defaults: bool = False) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from collections import Counter
 from typing import Any
 
 from avro import compatibility, schema
@@ -60,18 +61,21 @@ class _Checker(compatibility.ReaderWriterCompatibilityChecker):
     ) -> SchemaCompatibilityResult:
         if not compatibility.schema_name_equals(reader, writer):
             return compatibility.CompatibleResult  # the caller reports the name, so the fields are irrelevant
-        failures = [field for field in reader.fields if not self._reads_field(reader, field, writer)]
+        written = {field.name: field for field in writer.fields}
+        claims = Counter(name for field in reader.fields for name in _names(field))
+        failures = [field for field in reader.fields if not self._reads_field(reader, field, written, claims)]
         return compatibility.type_mismatch(reader, writer, location) if failures else compatibility.CompatibleResult
 
-    def _reads_field(self, record: Any, field: Any, writer: Any) -> bool:
+    def _reads_field(self, record: Any, field: Any, fields: dict[str, Any], claims: Counter[str]) -> bool:
+        """`fields` are the writer's, and `claims` counts the reader's fields that have each name or alias."""
         where = f"field {record.name}.{field.name}"
-        written = compatibility.lookup_writer_field(writer, field)
-        if written is None:
+        matches = [fields[name] for name in _names(field) if name in fields]
+        if not matches:
             if not field.has_default:
                 self.reasons.append(f"{where} has no default, and the records lack it")
             return bool(field.has_default)
-        rivals = [each for each in record.fields if written.name in _names(each)]
-        if len(rivals) > 1 or len(_names(field) & writer.fields_dict.keys()) > 1:
+        written = matches[0]
+        if len(matches) > 1 or claims[written.name] > 1:
             self.reasons.append(f"{where} is ambiguous, because an alias is also the name or alias of another field")
             return False
         known = len(self.reasons)
@@ -111,7 +115,8 @@ def _changes_meaning(reader: Any, writer: Any) -> bool:
 
 def _mismatch(reader: Any, writer: Any, result: SchemaCompatibilityResult) -> str:
     if reader.type == "enum" and result.incompatibilities == [SchemaIncompatibilityType.missing_enum_symbols]:
-        missing = ", ".join(symbol for symbol in writer.symbols if symbol not in reader.symbols)
+        known = set(reader.symbols)
+        missing = ", ".join(symbol for symbol in writer.symbols if symbol not in known)
         return f"enum {reader.name} lacks {missing}, and has no default"
     return f"{_describe(writer)} cannot be read as {_describe(reader)}"
 

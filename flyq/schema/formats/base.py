@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from abc import ABC, abstractmethod
 from typing import Any, Self
 
@@ -12,6 +13,7 @@ from flyq.model.errors import InvalidSchema
 from flyq.model.limits import MAX_SCHEMA_DEPTH
 
 _MAX_CAUSE_LENGTH = 500
+_BYTE = re.compile(r" \(byte (\d+)\)$")
 
 
 class ParsedSchema(ABC):
@@ -48,13 +50,20 @@ def load_json(text: str, what: str) -> Any:
     except RecursionError:
         raise too_deep from None
     except msgspec.DecodeError as error:
-        raise InvalidSchema(f"{what} is not JSON: {error}") from None
+        raise InvalidSchema(f"{what} is not JSON: {_with_line(str(error), text)}") from None
     level = [document]
     for _ in range(MAX_SCHEMA_DEPTH):
         level = [child for value in level for child in _children(value)]
     if any(isinstance(value, dict | list) for value in level):
         raise too_deep
     return document
+
+
+def _with_line(message: str, text: str) -> str:
+    """Replace the offset in one of msgspec's errors with a line and column. Only truncated input has none."""
+    data, offset = text.rstrip().encode(), _BYTE.search(message)
+    lines = data[: int(offset[1]) if offset else None].decode(errors="ignore").split("\n")
+    return f"{_BYTE.sub('', message)} (line {len(lines)}, column {len(lines[-1]) + 1})"
 
 
 def _children(value: Any) -> Any:

@@ -19,18 +19,18 @@ _BASE_URI = "registry:/"
 
 
 class JsonSchema(ParsedSchema):
-    """A JSON Schema.
-
-    Attributes:
-        validator: Checks JSON values. Its errors do not quote them.
-    """
+    """A JSON Schema. Reading needs none of its keywords, so they are checked only when they are used."""
 
     def __init__(self, definition: Definition) -> None:
         self._source = definition.text
         self._document = _load(definition.text, "the schema")
         self._imports = {name: _load(text, f"the reference {name!r}") for name, text in definition.imports}
+
+    @cached_property
+    def validator(self) -> Any:
+        """Checks JSON values. Its errors do not quote them. Raises `InvalidSchema`."""
         try:
-            self.validator = jsonschema_rs.validator_for(
+            return jsonschema_rs.validator_for(
                 self._document, retriever=self._retrieve, base_uri=_BASE_URI, mask="the value"
             )
         except (ValueError, jsonschema_rs.ReferencingError) as error:
@@ -46,7 +46,12 @@ class JsonSchema(ParsedSchema):
     def text(self) -> str:
         return compact_json(self._source)
 
+    def check_new(self) -> None:
+        _ = self.validator
+
     def problems_reading(self, writer: Self) -> list[str]:
+        self.check_new()
+        writer.check_new()
         try:
             return json_changes.problems(self._canonical, writer._canonical)
         except ValueError as error:  # includes the library's errors for what it cannot compare

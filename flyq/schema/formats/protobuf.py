@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Iterable
 from functools import cache, cached_property
 from typing import Self
 
 from google.protobuf.descriptor import FileDescriptor
-from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto, FileDescriptorProto
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import DecodeError
 
 from flyq.model.errors import InvalidSchema
 from flyq.schema.definition import Definition
-from flyq.schema.formats import protobuf_changes
+from flyq.schema.formats import protobuf_changes, protobuf_maps
 from flyq.schema.formats.base import ParsedSchema, cause, digest
+from flyq.schema.formats.identity import with_variant
+from flyq.schema.formats.protobuf_identity import all_messages, canonical, message_paths
 from flyq.schema.formats.protobuf_imports import built_in_files
-from flyq.schema.formats.protobuf_text import default_json_name, print_file
+from flyq.schema.formats.protobuf_maps import Numbering
+from flyq.schema.formats.protobuf_source import without_custom_options
+from flyq.schema.formats.protobuf_text import print_file
 from flyq.schema.formats.protoc import compile_file
 
 _OWN_NAME = "(schema)"
@@ -31,15 +34,44 @@ class ProtobufSchema(ParsedSchema):
 
     Attributes:
         file: Its descriptor, in a pool of its own.
+        paths: The full name of each message by the message indexes that writers use, in the file's order.
+        other_paths: The same in the other `Numbering`. It differs only if a map precedes a nested message.
     """
 
     def __init__(self, definition: Definition) -> None:
         self._definition = definition
         imports = [(name, text) for name, text in definition.imports if name not in built_in_files()]
-        self._sources = {name: _LONE_RETURN.sub("\n", text) for name, text in (*imports, (_OWN_NAME, definition.text))}
+        sources = {name: _LONE_RETURN.sub("\n", text) for name, text in (*imports, (_OWN_NAME, definition.text))}
+        self._source = source = sources[_OWN_NAME]
+        self._fault = ""
+        try:
+            self._compile(sources)
+        except InvalidSchema as error:
+            self._fault = error.message
+            self._compile_without_options(sources)
+        self._is_generated = bool(_BASE64.fullmatch(source)) or protobuf_maps.has_entries(source)
+        implied = Numbering.COUNTED if self._is_generated else Numbering.SKIPPED
+        self._numbering = protobuf_maps.stated_numbering(source) or implied
+        descriptor = FileDescriptorProto.FromString(self.file.serialized_pb)
+        self.paths = message_paths(descriptor, count_entries=self._numbering is not Numbering.SKIPPED)
+        self.other_paths = message_paths(descriptor, count_entries=self._numbering is Numbering.SKIPPED)
+
+    def _compile(self, sources: dict[str, str]) -> None:
+        self._sources = sources
         self._pool = DescriptorPool()
         self._files: dict[str, FileDescriptor] = {}
         self.file = self._load(_OWN_NAME)
+
+    def _compile_without_options(self, sources: dict[str, str]) -> None:
+        """Confluent's registry does not resolve options, so it stores schemas that lack their definitions."""
+        available = sources.keys() | built_in_files().keys()
+        reduced = {name: without_custom_options(text, available) for name, text in sources.items()}
+        if reduced == sources:
+            raise InvalidSchema(self._fault) from None
+        try:
+            self._compile(reduced)
+        except InvalidSchema:
+            raise InvalidSchema(self._fault) from None
 
     @cached_property
     def identity(self) -> str:
@@ -48,27 +80,43 @@ class ProtobufSchema(ParsedSchema):
         while files:
             file = files.pop()
             if file.name in self._sources and file.name not in used:
-                used[file.name] = _canonical(file).hex()
+                used[file.name] = canonical(file.serialized_pb).hex()
                 files += file.dependencies
-        return digest("protobuf", used)
+        if self._fault:  # the descriptors lack the options
+            used["(texts)"] = digest(self._source, self._definition.imports)
+        identity = digest("protobuf", used)
+        if self.paths == self.other_paths:
+            return identity
+        is_ambiguous = any(self.other_paths.get(path, name) != name for path, name in self.paths.items())
+        return with_variant(identity, self._numbering.name, is_ambiguous=is_ambiguous)
 
     @cached_property
     def text(self) -> str:
-        source = self._sources[_OWN_NAME]
-        if not _BASE64.fullmatch(source):
-            return source
+        if not self._is_generated:
+            return self._source
         printed = print_file(self.file)
+        if self.paths != self.other_paths and self._numbering is not Numbering.SKIPPED:
+            printed = protobuf_maps.with_numbering(printed, self._numbering)
         try:
             same = ProtobufSchema(Definition(self._definition.type, printed, self._definition.imports)).identity
         except InvalidSchema:
-            return source
-        return printed if same == self.identity else source  # the printer omits rare features, such as groups
+            return self._source
+        return printed if same == self.identity else self._source  # the printer omits rare features, such as groups
 
     @property
     def serialized(self) -> str:
         descriptor = FileDescriptorProto.FromString(self.file.serialized_pb)
         descriptor.name = "default"
+        if self._numbering is Numbering.SKIPPED:  # a descriptor's readers count entries
+            for message in all_messages(descriptor):
+                message.nested_type.sort(key=lambda nested: nested.options.map_entry)
         return base64.b64encode(descriptor.SerializeToString()).decode()
+
+    def check_new(self) -> None:
+        if self._fault:
+            raise InvalidSchema(self._fault)
+        if protobuf_maps.has_entries(self._source) and protobuf_maps.has_shifting_map(self._source):
+            raise InvalidSchema("the schema has both map<K, V> and the option map_entry; write all maps in one way")
 
     def problems_reading(self, writer: Self) -> list[str]:
         return protobuf_changes.problems(self.file, writer.file)
@@ -117,25 +165,3 @@ class ProtobufSchema(ParsedSchema):
 @cache
 def _compile_built_in(name: str) -> list[FileDescriptorProto]:
     return compile_file(name, {})
-
-
-def _canonical(file: FileDescriptor) -> bytes:
-    """Return a descriptor without what differs between protoc, generated code and reformatted text."""
-    descriptor = FileDescriptorProto.FromString(file.serialized_pb)
-    descriptor.ClearField("source_code_info")
-    if not descriptor.public_dependency and not descriptor.weak_dependency:  # these are positions
-        descriptor.dependency.sort()
-    _drop_default_json_names(descriptor.extension)
-    messages: list[DescriptorProto] = list(descriptor.message_type)
-    while messages:
-        message = messages.pop()
-        message.field.sort(key=lambda field: field.number)
-        _drop_default_json_names([*message.field, *message.extension])
-        messages += message.nested_type
-    return descriptor.SerializeToString(deterministic=True)
-
-
-def _drop_default_json_names(fields: Iterable[FieldDescriptorProto]) -> None:
-    for field in fields:
-        if field.json_name == default_json_name(field.name):
-            field.ClearField("json_name")

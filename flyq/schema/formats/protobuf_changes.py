@@ -1,6 +1,6 @@
 """Whether one Protobuf schema reads the records of another without losing or changing a value.
 
-Fields are matched by number, so they can be added, removed and renamed.
+Fields are matched by number, so they can be added, removed and renamed. So can the values of an enum.
 """
 
 from __future__ import annotations
@@ -33,6 +33,9 @@ def problems(reader: Any, writer: Any) -> list[str]:
             found += _message_problems(readable[message.full_name], message, compared)
         else:
             found.append(f"message {message.full_name} is missing")
+    for name, enum in writer.enum_types_by_name.items():  # other files may use it
+        if name in reader.enum_types_by_name:
+            found += _enum_problems(reader.enum_types_by_name[name], enum, compared)
     return found
 
 
@@ -47,13 +50,14 @@ def _message_problems(reader: Any, writer: Any, compared: set[tuple[str, str]]) 
     if (reader.full_name, writer.full_name) in compared:
         return
     compared.add((reader.full_name, writer.full_name))
+    reserved = _reserved_ranges(reader)
     for field in reader.fields:
         where = f"field {field.full_name} = {field.number}"
         written = writer.fields_by_number.get(field.number)
         namesake = writer.fields_by_name.get(field.name)
         if field.is_required and not (written and written.is_required):
             yield f"{where} is required, but the records can lack it"
-        if namesake and namesake.number != field.number and not _reserves(reader, namesake.number):
+        if namesake and namesake.number != field.number and not any(namesake.number in each for each in reserved):
             yield f"{where} has the number {namesake.number} in the records; to drop those values, reserve that number"
         if written is None:
             continue
@@ -61,7 +65,25 @@ def _message_problems(reader: Any, writer: Any, compared: set[tuple[str, str]]) 
             yield f"{where}: {_describe(written)} cannot be read as {_describe(field)}"
         elif field.message_type is not None:
             yield from _message_problems(field.message_type, written.message_type, compared)
+        elif field.enum_type is not None and written.enum_type is not None:
+            yield from _enum_problems(field.enum_type, written.enum_type, compared)
     yield from _oneof_problems(reader, writer)
+    for enum in writer.enum_types:
+        if enum.name in reader.enum_types_by_name:
+            yield from _enum_problems(reader.enum_types_by_name[enum.name], enum, compared)
+
+
+def _enum_problems(reader: Any, writer: Any, compared: set[tuple[str, str]]) -> Iterator[str]:
+    if (reader.full_name, writer.full_name) in compared:
+        return
+    compared.add((reader.full_name, writer.full_name))
+    for written in writer.values:
+        value = reader.values_by_name.get(written.name)
+        if value is not None and value.number != written.number:
+            yield (
+                f"enum value {reader.full_name}.{value.name} = {value.number} has the number {written.number} in the "
+                "records"
+            )
 
 
 def _oneof_problems(reader: Any, writer: Any) -> Iterator[str]:
@@ -80,10 +102,10 @@ def _oneof_problems(reader: Any, writer: Any) -> Iterator[str]:
             )
 
 
-def _reserves(message: Any, number: int) -> bool:
+def _reserved_ranges(message: Any) -> list[range]:
     descriptor = DescriptorProto()
     message.CopyToProto(descriptor)
-    return any(each.start <= number < each.end for each in descriptor.reserved_range)
+    return [range(each.start, each.end) for each in descriptor.reserved_range]
 
 
 def _holds(field: Any, written: Any) -> bool:

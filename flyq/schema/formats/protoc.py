@@ -11,10 +11,15 @@ from flyq.host.filesystem import write_new
 from flyq.host.temporary import UnflushedFileSystem, temporary_directory
 from flyq.model.errors import InvalidSchema
 from flyq.schema.formats.base import cause
+from flyq.schema.formats.protobuf_identity import all_messages
 from flyq.schema.formats.protobuf_imports import with_built_in_files
+from flyq.schema.formats.protobuf_maps import with_entry_option
 
 _ENTRY = "flyq-entry.proto"
 _MAX_PATH_BYTES = 255
+_ENTRY_MARK = "flyq_map_entry"
+_MARKED_ENTRY = f"enum {_ENTRY_MARK} {{ {_ENTRY_MARK}_value = 0; }}"
+"""Stands for `option map_entry = true`, which protoc refuses."""
 _FILES = UnflushedFileSystem()
 
 
@@ -28,7 +33,7 @@ def compile_file(name: str, files: dict[str, str]) -> list[FileDescriptorProto]:
     with temporary_directory("flyq-protoc-") as directory:
         sources, output = os.path.join(directory, "sources"), os.path.join(directory, "descriptors")
         for path, text in with_built_in_files({**files, _ENTRY: entry}).items():
-            _write(sources, path, text)
+            _write(sources, path, with_entry_option(text, _MARKED_ENTRY))
         try:
             # Unlike `protoc.main`, this returns the errors instead of printing them.
             _protoc_compiler.get_protos(_ENTRY.encode(), [os.fsencode(sources)])
@@ -37,7 +42,23 @@ def compile_file(name: str, files: dict[str, str]) -> list[FileDescriptorProto]:
             raise InvalidSchema(f"the schema is not valid Protobuf: {cause(ValueError(reasons))}") from None
         if protoc.main(["protoc", f"-I{sources}", "--include_imports", f"--descriptor_set_out={output}", _ENTRY]):
             raise InvalidSchema("protoc could not compile the schema")
-        return list(FileDescriptorSet.FromString(_FILES.read_bytes(output)).file)[:-1]
+        descriptors = list(FileDescriptorSet.FromString(_FILES.read_bytes(output)).file)[:-1]
+    for descriptor in descriptors:
+        _restore_entries(descriptor)
+    return descriptors
+
+
+def _restore_entries(file: FileDescriptorProto) -> None:
+    if any(enum.name == _ENTRY_MARK for enum in file.enum_type):
+        raise InvalidSchema("the schema is not valid Protobuf: map_entry is no option of a file")
+    for message in all_messages(file):
+        if any(enum.name == _ENTRY_MARK for enum in message.enum_type):
+            fields = sorted((field.number, field.name) for field in message.field)
+            if fields != [(1, "key"), (2, "value")] or message.nested_type or len(message.enum_type) > 1:
+                raise InvalidSchema(f"the map entry {message.name[:200]} must have only key = 1 and value = 2")
+            message.ClearField("enum_type")
+            message.field.sort(key=lambda field: field.number)
+            message.options.map_entry = True
 
 
 def _write(directory: str, name: str, text: str) -> None:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from io import BytesIO
 from typing import Any
 
 from fastavro import schemaless_reader, schemaless_writer
-from google.protobuf import descriptor_pb2
 
 _MAX_NESTING = 100
 
@@ -20,12 +18,11 @@ class MessageIndexes:
     """
 
     def __init__(self, schema: Any) -> None:
-        file = schema.file
-        # `message_types_by_name` does not promise the order of the file.
-        declared = descriptor_pb2.FileDescriptorProto.FromString(file.serialized_pb).message_type
-        self._by_path = dict(_message_types(declared, file.message_types_by_name, ()))
-        self._prefixes = {kind.full_name: _write_indexes(path) for path, kind in self._by_path.items()}
-        self.types: dict[str, Any] = {kind.full_name: kind for kind in self._by_path.values()}
+        find = schema.file.pool.FindMessageTypeByName
+        self.types: dict[str, Any] = {name: find(name) for name in schema.paths.values()}
+        # Indexes that name no message come from a writer that counts the entries of maps in the other way.
+        self._by_path = {path: self.types[name] for path, name in (schema.other_paths | schema.paths).items()}
+        self._prefixes = {name: _write_indexes(path) for path, name in schema.paths.items()}
 
     def split(self, payload: bytes) -> tuple[Any, bytes]:
         """Return the descriptor of the payload's type, and the message's bytes. Raises `ValueError`."""
@@ -39,14 +36,6 @@ class MessageIndexes:
         if (prefix := self._prefixes.get(full_name)) is None:
             raise TypeError(f"the schema has no message {full_name}")
         return prefix
-
-
-def _message_types(declared: Any, by_name: Any, parent: tuple[int, ...]) -> Iterator[tuple[tuple[int, ...], Any]]:
-    for index, each in enumerate(declared):
-        if not each.options.map_entry:  # protoc adds such a message for each map, and Confluent counts it
-            kind, path = by_name[each.name], (*parent, index)
-            yield path, kind
-            yield from _message_types(each.nested_type, kind.nested_types_by_name, path)
 
 
 # The indexes and their number are zigzag varints, like Avro's integers.

@@ -141,7 +141,7 @@ def test_protobuf_finds_its_message_by_the_indexes():
     assert payloads.from_json({"id": 5}) == b"\0\x08\x05"
     assert payloads.to_json(PREFIX + b"\0\x08\x05") == {"id": 5, "user_name": ""}
     assert payloads.to_json(PREFIX + b"\2\0\x08\x05")["id"] == 5
-    assert payloads.of_message("Second.Inner").encode({"ok": True}) == b"\4\2\2\x08\1"
+    assert payloads.of_message("Second.Inner").encode({"ok": True}) == b"\4\2\0\x08\1"
     assert payloads.to_json(PREFIX + b"\4\2\2\x08\1") == {"ok": True}
     for hostile in (b"", b"\2\x20", b"\2\1", b"\1", varint(2**30), b"\0\xff"):
         with pytest.raises(SchemaMismatch):

@@ -11,6 +11,7 @@ import msgspec
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.registry.follower import SchemaFollower
+from flyq.broker.services.registry.libraries import LibraryCheck, needing_libraries
 from flyq.broker.services.registry.topic import RELEASE_ADVICE, WAIT_SECONDS, endangers_schemas, is_made_for_flyq
 from flyq.broker.services.registry.writer import SchemaWriter
 from flyq.model.errors import InternalTopic, NotAvailable, NotRegistered
@@ -47,13 +48,15 @@ class SchemaRegistry:
     """The handlers, and the parts that they share."""
 
     def __init__(self, cluster: ClusterContext, logs: LogContext, authorizer: RequestAuthorizer) -> None:
-        self._authorizer = authorizer
+        self._broker_id, self._authorizer = cluster.broker_id, authorizer
         self._checker = SchemaChecker()
         self.follower = SchemaFollower(cluster, logs)
         self.writer = SchemaWriter(cluster, logs, self.follower, self._checker)
+        self.libraries = LibraryCheck(cluster.broker_id, self.follower, self._checker)
 
     async def stop(self) -> None:
         """Stop all background work."""
+        await self.libraries.stop()
         await self.writer.stop()
         await self.follower.stop()
         await self._checker.stop()
@@ -117,6 +120,10 @@ class SchemaRegistry:
         return await self._answer(request)
 
     async def _answer(self, request: _Describe) -> Reply[SchemasResponse]:
+        with needing_libraries(self._broker_id):
+            return await self._answer_from_state(request)
+
+    async def _answer_from_state(self, request: _Describe) -> Reply[SchemasResponse]:
         message, state = request.message, self.follower.state
         query, subject = message.query, message.subject or ""
         if query is Query.SCHEMA:
@@ -146,8 +153,10 @@ class SchemaRegistry:
             deleted = message.deleted or (number != LATEST and bool(state.referrers(subject, number)))
             return queries.require_version(state, subject, number, deleted=deleted)
         registrar = self._registrar(request)
-        found = await registrar.find(queries.require_versions(state, subject, deleted=message.deleted))
-        if found is None:
+        versions = queries.require_versions(state, subject, deleted=message.deleted)
+        if not message.exact:
+            return await registrar.look_up(versions)
+        if (found := await registrar.find(versions)) is None:
             raise Code.NO_SCHEMA.error("Schema not found")
         return found
 
@@ -165,6 +174,8 @@ class SchemaRegistry:
 
     def _registrar(self, request: _Describe) -> Registrar:
         message, submission = request.message, decode_submission(bytes(request.payload))
+        for reference in submission.references or ():  # errors and verdicts quote its fields
+            self._require_readable("describe_schemas", request, reference.subject)
         state, subject = self.follower.state, message.subject or ""
         return Registrar(state, self._checker, subject, submission)
 

@@ -18,6 +18,7 @@ import msgspec
 from flyq.broker.services.admin.topics import TopicController
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.registry.follower import SchemaFollower
+from flyq.broker.services.registry.libraries import LACKS_EXTRA, needing_libraries
 from flyq.broker.services.registry.topic import (
     CONFIGS,
     RELEASE_ADVICE,
@@ -91,9 +92,11 @@ class SchemaWriter:
         """Return the JSON response to a change. Raises its refusal, or `NotAvailable` if the outcome is unknown."""
         # A repeated deletion would fail, or delete another latest version.
         is_repeatable = isinstance(request, RegisterSchemaRequest) or not request.alteration.startswith("delete")
-        return await retrying(
-            partial(self._send, request, body), WAIT_SECONDS, lambda error: is_repeatable or not may_be_written(error)
-        )
+
+        def may_retry(error: FlyqError) -> bool:
+            return LACKS_EXTRA not in error.details and (is_repeatable or not may_be_written(error))
+
+        return await retrying(partial(self._send, request, body), WAIT_SECONDS, may_retry)
 
     async def _send(self, request: Request, body: bytes) -> bytes:
         topic = self._follower.topic() or await self._create_topic(request, body)
@@ -205,13 +208,19 @@ class SchemaWriter:
         if isinstance(request, RegisterSchemaRequest):
             submission = decode_submission(body)
             registrar = Registrar(state, self._checker, request.subject, submission)
-            return await registrar.register(next_id)
+            with needing_libraries(self._cluster.broker_id):
+                return await registrar.register(next_id)
         if owner := _requested_owner(request):
             return Change([], {"owner": owner})
         return changes.alter(state, request, body)
 
     def _check_usable(self, topic: TopicState, partition: ServedPartition, *, takes_over: bool) -> None:
         if not takes_over and not self.is_ours(topic):
+            if partition.log_end_offset == 0:
+                raise Code.NOT_PERMITTED.error(
+                    f"a client has created topic {SCHEMAS_TOPIC}, which is empty; unless an external registry is about "
+                    "to write to it, delete the topic"
+                )
             raise Code.NOT_PERMITTED.error(
                 f"an external registry writes topic {SCHEMAS_TOPIC}; make the change there, or stop it and send "
                 '{"owner": "flyq"} with PUT to /registry/owner'

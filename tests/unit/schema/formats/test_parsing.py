@@ -65,7 +65,7 @@ def test_any_other_difference_does(type_, first, second):
 def test_references_are_part_of_the_identity_and_are_required(type_, text, name, versions):
     assert len({parse(Definition(type_, text, ((name, each),))).identity for each in versions}) == 2
     with pytest.raises(InvalidSchema, match=name):
-        parse(Definition(type_, text))
+        parse_new(Definition(type_, text))
 
 
 def test_an_avro_schema_includes_the_types_that_it_refers_to():
@@ -128,10 +128,10 @@ def test_a_reference_reads_and_writes_no_file(tmp_path, monkeypatch):
     (tmp_path / "a.proto").write_text(PROTO3)
     for target in ("a.json", (tmp_path / "a.json").as_uri()):
         with pytest.raises(InvalidSchema, match="not among the schema's references"):
-            parse(Definition(JSON, json.dumps({"$ref": target})))
+            parse_new(Definition(JSON, json.dumps({"$ref": target})))
     for target in ("a.proto", tmp_path / "a.proto", "google/type/date_pb2.py"):
         with pytest.raises(InvalidSchema, match="not found"):
-            parse(Definition(PROTOBUF, f'{PROTO3}import "{target}";'))
+            parse_new(Definition(PROTOBUF, f'{PROTO3}import "{target}";'))
     for name in (str(tmp_path / "b.proto"), f"../../..{tmp_path}/b.proto", "", "x" * 300):
         with pytest.raises(InvalidSchema, match="import path"):
             parse(Definition(PROTOBUF, PROTO3, ((name, PROTO3),)))
@@ -167,6 +167,7 @@ EVERYTHING = """
       reserved 10 to 12, 20 to max; reserved "old";
     }
     service Shop { rpc Watch(stream Order) returns (stream Line); rpc Get(Order) returns (Line) {} }
+// Message indexes: count map entries
 """
 PROTO2 = r"""
     syntax = "proto2";
