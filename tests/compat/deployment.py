@@ -65,7 +65,7 @@ async def deploy(
 ) -> AsyncIterator[ProcessCluster]:
     """Run a `standalone` broker or a secured `cluster` of three. `version` writes all data and certificates.
 
-    With `at_lowest_level`, a release starts at the lowest feature level, as those up to 0.9.0 always do.
+    With `at_lowest_level`, a release up to 0.11.0 starts at the lowest feature level, as those up to 0.9.0 always do.
     """
     start_server(CURRENT.root, CURRENT.environment())  # Waiting for it later would block the clients of the test.
     cluster = ProcessCluster(directory, 1 if kind == "standalone" else 3, shim=False)

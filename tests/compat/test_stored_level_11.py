@@ -10,9 +10,10 @@ import pytest
 import flyq
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.remote import Remote
+from flyq.model.feature_levels import BASE_LEVEL
 from tests.compat.checks import feature_level
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, OAUTH_RELEASES, Version, on_releases
+from tests.compat.versions import CURRENT, OAUTH_RELEASES, REGISTRY_RELEASES, Version, on_releases
 from tests.support.backup.backups import broker, contents, produce
 
 pytestmark = [pytest.mark.slow, on_releases(*OAUTH_RELEASES)]
@@ -43,7 +44,8 @@ async def test_the_data_and_its_backups_open(release: Version, tmp_path: Path) -
             await produce(client, [key], b"small")
             await release.run("flyq", "admin", "backup", "create", backups.path, "--keep", 9, "-b", node.address)
             saved[backups.read_manifest().backup_id] = expected = await state(client)
-        assert (await feature_level(cluster), expected["settings"]) == (11, SETTINGS)
+        level = BASE_LEVEL if release.name in REGISTRY_RELEASES else 11
+        assert (await feature_level(cluster), expected["settings"]) == (level, SETTINGS)
         assert (expected["users"], set(expected["deletions"])) == (["recreated"], {"deleted", "recreated"})
         assert (tmp_path / "backups/manifest").read_bytes().startswith(b"flyq-backup 4 ")
         assert len(list(backups.read_manifest().files())) < len(saved), "the release merged no files"

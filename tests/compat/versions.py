@@ -57,6 +57,8 @@ TIERED_RELEASES = list(RELEASES)[8:]
 """The releases with tiered storage and the demotion of slow brokers."""
 DESCRIPTION_RELEASES = list(RELEASES)[9:]
 """The releases that describe each tiered topic in its remote store."""
+REGISTRY_RELEASES = list(RELEASES)[11:]
+"""The releases with the schema registry, the file `peer-retention`, and no feature level below 13."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 
