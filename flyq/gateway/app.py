@@ -212,7 +212,14 @@ class Gateway:
 
     def _application(self) -> web.Application:
         application = web.Application(client_max_size=MAX_HTTP_BODY, middlewares=[self._middleware])
-        produce = RestProduce(self._registry, self._clock, self._topic_expiry_ms, self._compacts, self._partitioners)
+        produce = RestProduce(
+            self._registry,
+            self._clock,
+            self._topic_expiry_ms,
+            self._compacts,
+            self._partitioners,
+            self._schemas.decoder,
+        )
         application.on_cleanup.append(produce.close)
         rest = Rest(http_handler(self._registry), self._clock.wall_ms, self._can_describe_cluster, self._schemas)
         application.add_routes(

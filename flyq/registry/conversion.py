@@ -32,11 +32,11 @@ _UNUSABLE_SECONDS = 60.0
 
 
 class Task(NamedTuple):
-    """Decodes a framed key or value, or with `encodes`, turns JSON into a payload of the Protobuf type `message`."""
+    """Decodes a framed key or value, or turns JSON into a payload, for Protobuf of the type `message`."""
 
     schema: Definition
     data: bytes
-    encodes: bool = False
+    action: jobs.Action = jobs.Action.SHOW
     message: str = ""
 
 
@@ -98,7 +98,7 @@ class Converter:
         return results
 
     def _convert(self, tasks: Sequence[Task], may_wait: bool) -> list[bytes | Failure]:
-        items = [jobs.Item(_token(task.schema), task.data, task.encodes, task.message) for task in tasks]
+        items = [jobs.Item(_token(task.schema), task.data, task.action, task.message) for task in tasks]
         request = msgspec.msgpack.encode(jobs.Convert(items))
         # The subprocess may drop a schema again, or be replaced, before the next request.
         while not (results := _RESULTS.decode(self._process.call(request))) and may_wait:

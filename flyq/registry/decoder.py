@@ -7,10 +7,11 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Protocol
 
-import msgspec
-
+from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, NotAvailable, NotRegistered, SchemaMismatch
 from flyq.registry.conversion import Converter, ReadAhead, Task
+from flyq.registry.copies import json_payload
+from flyq.registry.jobs import Action
 from flyq.registry.records import Version
 from flyq.registry.state import RegistryState
 from flyq.schema import framing
@@ -18,6 +19,8 @@ from flyq.schema.definition import Definition, SchemaType
 
 _CATCH_UP_SECONDS = 1.0
 """How long a read waits for the registry before it reports a schema as not known."""
+_OUTAGE_SECONDS = 5.0
+"""After a failed wait, writes use the broker's copy for this long without waiting again."""
 
 Headers = Iterable[tuple[str, bytes | None]]
 Field = tuple[bytes, Headers, str]
@@ -37,12 +40,16 @@ class RegistryCopy(Protocol):
     def is_loading(self) -> bool:
         """Whether that topic exists, but has not been read to its end yet."""
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether that topic is still being imported, restored or followed by a standby."""
+
     async def catch_up(self, seconds: float = ...) -> None:
         """Wait for every change that was acknowledged before this call. Raises `NotAvailable`."""
 
 
 class _NoRegistry:
-    exists = False
+    exists = is_closed = False
 
     def __init__(self, is_loading: bool) -> None:
         self.state, self.is_loading = RegistryState(), is_loading
@@ -71,6 +78,7 @@ class RecordDecoder:
     def __init__(self, *, is_loading: bool = False) -> None:
         self.registry: RegistryCopy = _NoRegistry(is_loading)
         self.converter = Converter()
+        self._outage_ends = 0.0
 
     def uses(self, prefix: bytes) -> list[Version]:
         """Return the versions that this broker knows to have the schema, including the soft-deleted ones."""
@@ -85,12 +93,28 @@ class RecordDecoder:
             return error.message
         return ""
 
+    async def update_subjects(self) -> None:
+        """Catch up before a write, which must know whether its topic has a subject.
+
+        An outage of the registry must not stop all writes, so the broker's copy is then used as it is.
+
+        Raises:
+            NotAvailable: The broker has no copy yet.
+        """
+        registry = self.registry
+        if not registry.exists or registry.is_closed or (boot_time() < self._outage_ends and not registry.is_loading):
+            return
+        if outage := await self.catch_up():
+            if registry.is_loading:
+                raise NotAvailable(f"the schema registry has not been read yet: {outage}")
+            self._outage_ends = boot_time() + _OUTAGE_SECONDS
+
 
 class FieldReader:
     """Decodes keys and values of up to `max_bytes`. It is for one thread at a time, and never for the event loop."""
 
-    def __init__(self, decoder: RecordDecoder, max_bytes: int) -> None:
-        self._decoder, self._max_bytes = decoder, max_bytes
+    def __init__(self, decoder: RecordDecoder, max_bytes: int, action: Action = Action.SHOW) -> None:
+        self._decoder, self._max_bytes, self._action = decoder, max_bytes, action
         self.ahead = ReadAhead(decoder.converter)
 
     def expect(self, fields: Iterable[Field]) -> None:
@@ -112,7 +136,7 @@ class FieldReader:
         """
         task = self._task(prefix_of(data, headers, field), data, headers, field)
         if task.schema.type is SchemaType.JSON:
-            return _compact(task.data[framing.prefix_size(task.data) :])
+            return json_payload(task.data)
         return self.ahead.result(task)
 
     def _task(self, prefix: bytes, data: bytes, headers: Headers, field: str) -> Task:
@@ -124,15 +148,4 @@ class FieldReader:
             data = framing.header_prefix(headers, field) + data
         if uses[-1].schema_type is SchemaType.JSON:  # reading needs neither its references nor the `schema` extra
             return Task(Definition(SchemaType.JSON, ""), data)
-        return Task(self._decoder.registry.state.resolve(*uses[-1].content), data)
-
-
-_EXACT_JSON = msgspec.json.Decoder(float_hook=msgspec.Raw)
-
-
-def _compact(payload: bytes) -> bytes:
-    """Remove spaces and needless escapes from JSON, and keep each number as it is written."""
-    try:
-        return msgspec.json.encode(_EXACT_JSON.decode(payload))
-    except (msgspec.DecodeError, ValueError, RecursionError) as error:
-        raise SchemaMismatch(f"the bytes do not match their schema: {error}") from None
+        return Task(self._decoder.registry.state.resolve(*uses[-1].content), data, self._action)

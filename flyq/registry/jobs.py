@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from enum import IntEnum
+
 import msgspec
 
 from flyq.model.limits import MIB
@@ -37,12 +39,23 @@ class Load(msgspec.Struct, tag=True):
     definition: Definition
 
 
+class Action(IntEnum):
+    """A method of `Payloads`."""
+
+    SHOW = 0
+    """`to_json_text`."""
+    SEARCH = 1
+    """`to_json`, as JSON text. Indexes store terms of this form."""
+    WRITE = 2
+    """`from_json_text`."""
+
+
 class Item(msgspec.Struct, array_like=True):
     """A `conversion.Task`, with the token of its schema."""
 
     token: bytes
     data: bytes
-    encodes: bool
+    action: Action
     message: str
 
 

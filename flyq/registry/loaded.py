@@ -10,7 +10,7 @@ import msgspec
 from flyq.host.clock import stopwatch
 from flyq.model.errors import FlyqError, InvalidSchema, SchemaMismatch, UsageError
 from flyq.model.limits import KIB, MIB
-from flyq.registry.jobs import MAX_RESULT_BYTES, RESPONSE_BYTES, Item
+from flyq.registry.jobs import MAX_RESULT_BYTES, RESPONSE_BYTES, Action, Item
 from flyq.schema.definition import Definition
 from flyq.schema.formats.parsing import missing_extra
 from flyq.schema.payloads.base import Payloads
@@ -76,11 +76,12 @@ def _convert(payloads: Payloads, item: Item) -> bytes | _Failure:
     try:
         if item.message:
             payloads = payloads.of_message(item.message)  # type: ignore[attr-defined]
-        result = (
-            payloads.from_json(msgspec.json.decode(item.data))
-            if item.encodes
-            else msgspec.json.encode(payloads.to_json(item.data))
-        )
+        if item.action is Action.SHOW:
+            result = payloads.to_json_text(item.data)
+        elif item.action is Action.SEARCH:
+            result = msgspec.json.encode(payloads.to_json(item.data))
+        else:
+            result = payloads.from_json_text(item.data)
     except FlyqError as error:
         return error.code, error.message
     except MemoryError:

@@ -36,6 +36,7 @@ from flyq.records.header import BatchHeader
 from flyq.records.message import Headers
 from flyq.registry.conversion import ATTEMPTS, Unprepared
 from flyq.registry.decoder import Field, FieldReader, RecordDecoder, prefix_of
+from flyq.registry.jobs import Action
 from flyq.schema.framing import PREFIX_SIZE
 from flyq.secondary.part import MAX_TERM
 
@@ -200,7 +201,7 @@ class Extractor:
         if not (prefix := prefix_of(value, headers, "value")):
             return _NOT_FRAMED
         if self._reader is None:
-            self._reader = FieldReader(self._decoder, MAX_DOCUMENT)
+            self._reader = FieldReader(self._decoder, MAX_DOCUMENT, Action.SEARCH)
             self._reader.ahead.may_wait = self._may_wait
             self._reader.expect(_values_of_run(self._run) if self._run else _values(values, column))
         try:

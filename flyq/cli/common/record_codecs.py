@@ -18,15 +18,16 @@ from flyq.client.decoder_outages import unavailable_schema
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Access, Deserializer, RecordDeserializer, schemas_of
 from flyq.codecs import SchemaCodec, schema
-from flyq.model.errors import NotRegistered, UndecodableRecord, UsageError
-from flyq.schema.framing import schema_id
+from flyq.model.errors import FlyqError, NotRegistered, UndecodableRecord, UsageError
+from flyq.registry.copies import FIELDS, digest, fingerprint, is_key
+from flyq.schema.framing import GUID_PREFIX_SIZE, HEADER_NAMES, PREFIX_SIZE, header_prefix, schema_id
 from flyq.worker.importing import load_codec, prepare_imports
 
 if TYPE_CHECKING:
+    from flyq.cli.common.schema_json import SchemaJson
     from flyq.client.cluster.cluster import Cluster
 
-FIELDS = ("key", "value")
-RAW = "raw"
+SCHEMA, RAW = "schema", "raw"
 _HELP = (
     "Decode values and print them as JSON: schema, text, json, cbor, or MODULE:NAME of a codec, function or JSON "
     "model. raw prints their bytes.  [default: schema for those that begin with a schema id]"
@@ -39,26 +40,37 @@ class RecordCodecs:
     """Decodes the fields "key" and "value" to JSON. With `falls_back`, a failure causes only a warning.
 
     Attributes:
-        chosen: The user's codecs, by field.
+        chosen: The user's codecs, by field. None stands for `schema`.
         automatic: The fields that are decoded if they begin with the id of a known schema.
         warns_of_unknown_ids: Off for a script, because any binary data can begin like an id.
     """
 
     def __init__(
-        self, chosen: Mapping[str, Deserializer[Any]], automatic: Collection[str] = (), *, falls_back: bool = False
+        self,
+        chosen: Mapping[str, Deserializer[Any] | None],
+        automatic: Collection[str] = (),
+        *,
+        falls_back: bool = False,
     ) -> None:
         self.chosen, self.automatic, self._falls_back = chosen, set(automatic), falls_back
-        plain = {field: codec for field, codec in chosen.items() if not isinstance(codec, SchemaCodec)}
+        plain = {field: codec for field, codec in chosen.items() if not isinstance(codec, SchemaCodec | None)}
         self._deserializers = {field: _for_field(field, codec) for field, codec in plain.items()}
         self._with_schemas = chosen.keys() - plain.keys()
+        external = {field for field, codec in chosen.items() if isinstance(codec, SchemaCodec) and codec._registry}
+        self._with_own_registry = set(FIELDS) - plain.keys() - external
         self._converters = {field: _for_field(field, to_json) for field in FIELDS}
         self._prepared: dict[tuple[int, str], Any] = {}
-        self._unknown_ids: set[int | None] = set()
+        self._unknown_ids: set[bytes] = set()
+        self._fingerprints: dict[bytes, str] = {}
         self._warned: set[object] = set()
         self.warns_of_unknown_ids = sys.stdout.isatty()
 
     def finds_ids(self, records: Sequence[ConsumerRecord]) -> bool:
-        return any(schema_id(getattr(record, field)) for field in self.automatic for record in records)
+        is_framed = any(schema_id(getattr(record, field)) for field in self.automatic for record in records)
+        return is_framed or self.finds_guids(records)
+
+    def finds_guids(self, records: Sequence[ConsumerRecord]) -> bool:
+        return bool(self.automatic) and any(name in HEADER_NAMES for record in records for name, _ in record.headers)
 
     async def prepare(self, cluster: Cluster, records: Sequence[ConsumerRecord]) -> None:
         """Decode what needs a registry. Until the next call, the other methods accept only these records."""
@@ -75,15 +87,27 @@ class RecordCodecs:
                         self._prepared[id(record), field] = error
                         if error.retry_after is not None and not self._falls_back:
                             return  # the command ends at this record
+                else:
+                    if (
+                        field in self._with_own_registry
+                        and (prefix := _prefix(record, field)) not in self._fingerprints
+                    ):
+                        await self._add_fingerprint(cluster, prefix)
+
+    async def _add_fingerprint(self, cluster: Cluster, prefix: bytes) -> None:
+        try:
+            self._fingerprints[prefix] = fingerprint(await schemas_of(cluster).definition(prefix)) if prefix else ""
+        except FlyqError:
+            if not self._falls_back:
+                raise
+            self._fingerprints[prefix] = ""
 
     def _schema_deserializer(self, cluster: Cluster, record: ConsumerRecord, field: str) -> RecordDeserializer | None:
-        if field not in self.chosen and (
-            (found := schema_id(getattr(record, field))) is None or found in self._unknown_ids
-        ):
+        if field not in self.chosen and (not (prefix := _prefix(record, field)) or prefix in self._unknown_ids):
             return None
         if field not in self._deserializers:
             try:
-                codec = self.chosen.get(field) or schema()
+                codec = self.chosen.get(field) or _json_codec()
             except UsageError as error:
                 self._give_up(field, error.message)
                 return None
@@ -93,12 +117,11 @@ class RecordCodecs:
     def _leaves_as_bytes(self, error: UndecodableRecord) -> bool:
         """Handle the failure of an automatic field, unless it is an outage. Its bytes may be any binary data."""
         field, cause = error.details["field"], unavailable_schema(error)
-        number = schema_id(getattr(error.record, field))
         if cause is not None and cause.is_transient and not cause.is_absent:
             return False
         is_unknown = isinstance(error.__cause__, NotRegistered) or (cause is not None and cause.is_absent)
         if cause is not None or is_unknown:
-            self._unknown_ids.add(number)
+            self._unknown_ids.add(_prefix(error.record, field))
             if len(self._unknown_ids) >= _MAX_UNKNOWN_IDS:
                 self._give_up(field, f"{_MAX_UNKNOWN_IDS} schema ids are unknown")
         if self.warns_of_unknown_ids or not is_unknown:
@@ -123,9 +146,7 @@ class RecordCodecs:
         try:
             if isinstance(decoded, UndecodableRecord):
                 raise decoded
-            with redirect_stdout(sys.stderr):
-                decoded = decoded or self._deserializers[field].deserialize(record)
-                data: bytes = getattr(self._converters[field].deserialize(decoded), field) or b"null"
+            data = self._schema_json(record, field).text if self.chosen.get(field) is None else self._own(record, field)
         except UndecodableRecord as error:
             if not self._falls_back:
                 raise
@@ -133,19 +154,51 @@ class RecordCodecs:
             return None
         return escape_json(data.decode()).encode() if terminal else data
 
+    def _schema_json(self, record: ConsumerRecord, field: str) -> SchemaJson:
+        found: SchemaJson = getattr(self._prepared[id(record), field], field)
+        return found
+
+    def _own(self, record: ConsumerRecord, field: str) -> bytes:
+        """Decode a field with the user's codec."""
+        with redirect_stdout(sys.stderr):
+            decoded = self._prepared.get((id(record), field)) or self._deserializers[field].deserialize(record)
+            return getattr(self._converters[field].deserialize(decoded), field) or b"null"
+
+    def has_key(self, record: ConsumerRecord, typed: bytes) -> bool:
+        """An automatic key matches by its bytes, or by what they stand for. Raises `UndecodableRecord`."""
+        if record.key == typed or (decoded := self.json(record, "key")) is None:
+            return record.key == typed
+        return self._schema_json(record, "key").is_key(typed) or is_key(decoded, typed)
+
     def document(self, record: ConsumerRecord) -> dict[str, Any]:
         """Return the fields to add to a record's JSON form. Raises `UndecodableRecord`."""
         found = {
             f: b"null" if f in self.chosen and getattr(record, f) is None else self.json(record, f) for f in FIELDS
         }
-        return {f"decoded_{field}": msgspec.Raw(data) for field, data in found.items() if data is not None}
+        document: dict[str, Any] = {}
+        for field, data in found.items():
+            if data is not None:
+                document[f"decoded_{field}"] = msgspec.Raw(data)
+                if field in self._with_own_registry and (name := self._fingerprints.get(_prefix(record, field))):
+                    document[f"{field}_schema"] = name
+                if self.chosen.get(field) is not None and (stored := getattr(record, field)) is not None:
+                    document[f"{field}_digest"] = digest(stored, data)
+        return document
 
 
-def is_key(wanted: bytes, stored: bytes | None, decoded: bytes | None) -> bool:
-    """A key with a schema matches by its bytes, by its JSON, or by its text if it is a string."""
-    if decoded is not None and decoded.startswith(b'"') and msgspec.json.decode(decoded).encode() == wanted:
-        return True
-    return wanted in (stored, decoded)
+def _prefix(record: ConsumerRecord, field: str) -> bytes:
+    """Return the bytes that name the schema of a key or value, or b"" if it is not framed."""
+    if (data := getattr(record, field)) is None:
+        return b""
+    in_header = header_prefix(record.headers, field) if record.headers else b""
+    return in_header[:GUID_PREFIX_SIZE] or (data[:PREFIX_SIZE] if schema_id(data) else b"")
+
+
+def _json_codec() -> SchemaCodec[SchemaJson]:
+    schema()  # raises `UsageError` without the `schema` extra
+    from flyq.cli.common.schema_json import json_codec
+
+    return json_codec()
 
 
 def codec_options(*, falls_back: bool) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -168,7 +221,7 @@ def _load(names: Mapping[str, str | None], falls_back: bool) -> RecordCodecs:
         if any(":" in (name or "") for name in names.values()):
             prepare_imports()
         codecs = {field: load_codec(f"--{field}-codec", name) for field, name in names.items() if name != RAW}
-    chosen = {field: codec for field, codec in codecs.items() if codec is not None}
+    chosen = {field: None if names[field] == SCHEMA else codec for field, codec in codecs.items() if codec is not None}
     return RecordCodecs(chosen, codecs.keys() - chosen.keys(), falls_back=falls_back)
 
 

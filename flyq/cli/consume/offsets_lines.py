@@ -7,13 +7,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.group_names import id_text
-from flyq.cli.common.record_codecs import FIELDS, RecordCodecs
+from flyq.cli.common.record_codecs import RecordCodecs
 from flyq.cli.common.record_format import BlockFormatter, Formatter, block_formatter, formatter, record_document
 from flyq.cli.common.terminal import json_line
 from flyq.client.records import ConsumerRecord
 from flyq.groups.offset_records import OffsetRecord, decode_offset_record
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model.errors import CorruptBatch
+from flyq.registry.copies import FIELDS
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -45,8 +46,10 @@ class RecordPrinter:
 
     def has_schemas(self, records: Sequence[ConsumerRecord], block: bytes) -> bool:
         """Return whether records need `format_record`, although a block formatter has made `block` of them."""
-        if self._codecs is None or (self._form != "json" and b"\0" not in block):  # much faster than the next line
+        if self._codecs is None:
             return False
+        if self._form != "json" and b"\0" not in block:  # much faster than a look at each key and value
+            return self._codecs.finds_guids(records)
         return self._codecs.finds_ids(records)
 
     async def prepare(self, client: Client, records: Sequence[ConsumerRecord]) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from flyq.cli.common.input import argument_bytes, parse_header
-from flyq.cli.common.record_codecs import RecordCodecs, is_key
+from flyq.cli.common.record_codecs import RecordCodecs
 from flyq.client.records import ConsumerRecord
 
 if TYPE_CHECKING:
@@ -20,8 +20,8 @@ class RecordFilter:
         self._key = None if key is None else argument_bytes(key)
         self._headers = [parse_header(text) for text in headers]
         self.is_active = key is not None or bool(headers)
-        is_raw = key is None or "key" not in {*codecs.automatic, *codecs.chosen}
-        self._keys = RecordCodecs({}, () if is_raw else ("key",))
+        self.has_raw_keys = "key" not in {*codecs.automatic, *codecs.chosen}
+        self._keys = RecordCodecs({}, () if key is None or self.has_raw_keys else ("key",))
         self._keys.warns_of_unknown_ids = True  # such a key might be the wanted one
 
     async def select(self, cluster: Cluster, records: list[ConsumerRecord]) -> list[ConsumerRecord]:
@@ -33,7 +33,7 @@ class RecordFilter:
         if not self._keys.finds_ids(records):
             return [record for record in records if record.key == self._key]
         await self._keys.prepare(cluster, records)
-        return [record for record in records if is_key(self._key, record.key, self._keys.json(record, "key"))]
+        return [record for record in records if self._keys.has_key(record, self._key)]
 
     def _has_headers(self, record: ConsumerRecord) -> bool:
         return all(

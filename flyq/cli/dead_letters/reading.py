@@ -48,13 +48,13 @@ async def scan(
     select: Callable[[Letter], bool],
     *,
     for_replay: bool = False,
-    decodes_keys: bool = False,
+    key: bytes | None = None,
 ) -> list[PartitionPlan]:
     """Call `select` for each waiting letter, by partition and offset, and return plans with the selected ones.
 
-    With `decodes_keys`, an outage of the schema registry raises `UndecodableRecord`.
+    `key` sets `Letter.has_key`. With it, an outage of the schema registry raises `UndecodableRecord`.
     """
-    keys = RecordCodecs({}, ("key",) if decodes_keys else ())
+    keys = RecordCodecs({}, () if key is None else ("key",))
     keys.warns_of_unknown_ids = True  # such a key might be the wanted one
     tps = await find_partitions(client, [topic], None, regex=False)
     stored, plans = await stored_state(client, tps), []
@@ -67,9 +67,9 @@ async def scan(
                 if not plan.add(record.offset, record.timestamp):
                     continue
                 letter = Letter.of(record)
-                if decodes_keys:
+                if key is not None:
                     await keys.prepare(client._require_open_cluster(), [record])
-                    letter = letter._replace(decoded_key=keys.json(record, "key"))
+                    letter = letter._replace(has_key=keys.has_key(record, key))
                 if selected := select(letter):
                     plan.selected.append(record.offset)
                 if for_replay:

@@ -6,7 +6,7 @@ A record that the producer does not accept at once, because it is too large or t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -19,6 +19,7 @@ from flyq.client.producer.results import RecordLocations
 from flyq.host.clock import SystemClock
 from flyq.model.errors import DeserializeError, MetadataError, UsageError
 from flyq.records.message import Message
+from flyq.registry.copies import Note
 
 if TYPE_CHECKING:
     from flyq.client.producer.producer import Producer
@@ -38,6 +39,8 @@ class Block(NamedTuple):
     """The line on which each record starts."""
     partitions: dict[int, int]
     """The partition that the input names for a record, by the record's index."""
+    notes: Mapping[int, Mapping[str, Note]] = {}
+    """What a dump says about a record's key and value, by the record's index."""
 
 
 class _Run(NamedTuple):

@@ -113,13 +113,17 @@ class SchemaCache:
         raise SchemaUnavailable(message, _FAILURE_SECONDS, error)
 
     async def _fetch(self, prefix: bytes) -> Schema:
+        definition = await self.definition(prefix, retry=False)  # readers retry by themselves, within their own limits
+        return Schema(definition.type, load(definition))
+
+    async def definition(self, prefix: bytes, *, retry: bool = True) -> Definition:
+        """Fetch the schema that a record's prefix names. Raises the errors of `Registry.request`."""
         if len(prefix) == PREFIX_SIZE:
             path = f"/schemas/ids/{int.from_bytes(prefix)}"
         else:
             path = f"/schemas/guids/{UUID(bytes=prefix[1:])}"
-        # Readers retry by themselves, within their own limits.
-        found = parse_response(await self.registry.request("GET", path, retry=False), Registered)
-        return Schema(found.type, load(await self._definition(found, retry=False)))
+        found = parse_response(await self.registry.request("GET", path, retry=retry), Registered)
+        return await self._definition(found, retry=retry)
 
     async def latest(self, subject: str) -> tuple[int, Schema]:
         """Return the id and schema of a subject's latest version. Raises the errors of `Registry.request`."""

@@ -20,7 +20,7 @@ from flyq.model.messages.registry import (
 )
 from flyq.protocol import apis
 
-_FLAGS = {"deleted": "deleted", "latestOnly": "latest_only", "defaultToGlobal": "inherited"}
+_FLAGS = {"deleted": "deleted", "latestOnly": "latest_only", "defaultToGlobal": "inherited", "mayLag": "may_lag"}
 
 
 def native_request(

@@ -19,6 +19,7 @@ from flyq.records.header import BatchHeader, check_batch, iter_headers
 from flyq.records.json_form import json_bytes
 from flyq.records.message import StoredRecord
 from flyq.records.text_search import contains, field_equals, has_header, is_literal
+from flyq.registry.copies import is_key
 from flyq.schema.framing import HEADER_NAMES
 
 PAGE_BYTES = 4 * MIB
@@ -101,7 +102,7 @@ class Filter(NamedTuple):
                 return False
             if decoded.error:
                 doubt = doubt or decoded.error
-            elif not (_is_key(decoded.json, text) if name == "key" else _is_in_json(decoded.json, text)):
+            elif not (is_key(decoded.json, text) if name == "key" else _is_in_json(decoded.json, text)):
                 return False
         return doubt or True
 
@@ -119,11 +120,6 @@ class Filter(NamedTuple):
 def _is_in_json(json: bytes, text: bytes) -> bool:
     """Decoded JSON has no space after a field's name, but people type one, and the dashboard shows one."""
     return contains(json, text) or (b'": ' in text and contains(json, text.strip().replace(b'": ', b'":')))
-
-
-def _is_key(json: bytes, text: bytes) -> bool:
-    """A key that is a string also matches without its quotes."""
-    return json == text or (json.startswith(b'"') and msgspec.json.decode(json).encode() == text)
 
 
 class PageRequest(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import Any, NamedTuple, TypeVar
 
@@ -11,12 +12,13 @@ from aiohttp import web
 
 from flyq.gateway.query import flag
 from flyq.gateway.upgrade import peer_of
-from flyq.model.errors import FlyqError, NotRegistered
+from flyq.model.errors import FlyqError, InvalidSchema, NotRegistered
 from flyq.model.limits import MIB
 from flyq.model.request import Peer
 from flyq.records.decoding import budget
 from flyq.records.message import StoredRecord
 from flyq.registry.conversion import AHEAD_RECORDS, ATTEMPTS, Unprepared
+from flyq.registry.copies import fingerprint
 from flyq.registry.decoder import FieldReader, RecordDecoder, prefix_of, schema_name
 from flyq.registry.records import Version
 from flyq.schema.framing import schema_id
@@ -110,7 +112,7 @@ class Decoding:
             await asyncio.to_thread(prepare)
 
     def name_schemas(self, records: Iterable[dict[str, Any]], topic: str) -> None:
-        """Add each schema's type, and a subject and version that the client may describe.
+        """Add each schema's type and fingerprint, and a subject and version that the client may describe.
 
         Of several subjects, prefer the topic's own, and then one whose topic it is named after, as for dead letters.
         """
@@ -125,11 +127,14 @@ class Decoding:
             is_related = topic.startswith(use.subject.removesuffix(f"-{field}"))
             return use.subject != f"{topic}-{field}", not is_related, use.deleted, use.subject, -use.version
 
-        uses = self._decoder.registry.state.uses(number)
-        for use in sorted(uses, key=rank):
-            if self._is_visible(use.subject):
-                return {"type": use.schema_type, "subject": use.subject, "version": use.version}
-        return {"type": uses[-1].schema_type} if uses else {}
+        state = self._decoder.registry.state
+        if not (uses := state.uses(number)):
+            return {}
+        names: dict[str, Any] = {"type": uses[-1].schema_type}
+        with suppress(InvalidSchema):
+            names["fingerprint"] = fingerprint(state.resolve(*uses[0].content))
+        use = next((use for use in sorted(uses, key=rank) if self._is_visible(use.subject)), None)
+        return names if use is None else names | {"subject": use.subject, "version": use.version}
 
 
 def _take(records: Iterator[StoredRecord], count: int) -> list[StoredRecord]:

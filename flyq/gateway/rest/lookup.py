@@ -24,6 +24,7 @@ from flyq.gateway.upgrade import peer_of
 from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest
+from flyq.model.index_fields import KEY
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_PARTITIONS, MAX_LOOKUP_VALUE, MIB
 from flyq.model.messages.core import TopicInfo
 from flyq.model.messages.lookup import (
@@ -39,6 +40,8 @@ from flyq.protocol import apis
 from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import ALL_FORMATS, iter_headers
 from flyq.records.message import StoredRecord
+from flyq.registry.catalog import BrokerCatalog
+from flyq.registry.writing import stored_keys
 
 _PAGE_SECONDS = 2.0
 """After this time, a partial page is returned with a cursor."""
@@ -48,6 +51,8 @@ _TRUNCATED_FIELD_BYTES = MIB
 """If a record from a compressed batch would alone exceed a page, its fields are truncated to this size."""
 _CONTROL_CHARACTERS = bytes(range(32))
 _MAX_CONCURRENT_LOOKUPS = 4
+_AS_GIVEN = 0
+"""In place of a schema's id, for the value that is not encoded."""
 
 
 class RestLookup:
@@ -76,15 +81,19 @@ class RestLookup:
         partition_ids = [part.partition for part in topic.partitions]
         if selected is not None:
             partition_ids = [partition_of(selected, topic.name, len(partition_ids))]
-        position, start = _cursor(query.get("cursor", ""), partition_ids)
+        values = await self._values(request, topic.name, template)
+        ids = list(values)
+        position, start, turn = _cursor(query.get("cursor", ""), partition_ids, ids)
         first_position, loop = position, asyncio.get_running_loop()
         limit, deadline = template.limit, loop.time() + _PAGE_SECONDS
         records: list[dict[str, Any]] = []
         bytes_left, decoding = _PAGE_BYTES, self._schemas.decoding_for(request)
-        probe = _Probe(self._dispatch, self._queue, request, topic, template, partial(self._undecoded, template))
+        probe = _Probe(
+            self._dispatch, self._queue, request, topic, template, values, partial(self._undecoded, template)
+        )
         while position < len(partition_ids):
             template.partitions = [LookupPartition(topic.topic_id, partition_ids[position], start)]
-            template.limit = limit - len(records)
+            template.value, template.limit = values[ids[turn]], limit - len(records)
             async with self._queue.turn(peer_of(request)):
                 found, payload = await self._dispatch(request, apis.LOOKUP, template)
                 result = found.partitions[0]
@@ -99,8 +108,9 @@ class RestLookup:
                 start = result.offsets[len(matches)] + int(template.newest_first)
                 break
             if result.next == SEARCH_COMPLETE:
-                position, start = position + 1, DEFAULT_START
-                if not matches and loop.time() < deadline:  # a rare value is absent from most partitions
+                start, turn = DEFAULT_START, (turn + 1) % len(ids)
+                position += turn == 0
+                if turn == 0 and not matches and loop.time() < deadline:  # a rare value is absent from most partitions
                     position += await probe.count_without_match(partition_ids[position:], deadline)
             else:
                 start = result.next
@@ -108,12 +118,32 @@ class RestLookup:
                 break
         if decoding is not None:
             decoding.name_schemas(records, topic.name)
-        cursor = f"{partition_ids[position]}:{start}" if position < len(partition_ids) else ""
+        suffix = f":{ids[turn]}" if ids[turn] != _AS_GIVEN else ""
+        cursor = f"{partition_ids[position]}:{start}{suffix}" if position < len(partition_ids) else ""
         document = {"records": records, "cursor": cursor, **unavailable.fields(partition_count=len(topic.partitions))}
         if flag(query, "partial") and not template.read_uncommitted:
             finished = (it for it in partition_ids[first_position:position] if it not in unavailable)
             document |= await held_back(self._dispatch, request, topic.topic_id, finished)
         return json_response(document)
+
+    async def _values(self, request: web.Request, topic: str, query: LookupRequest) -> dict[int, bytes]:
+        """Return the bytes to look up, in order. A key has other bytes in each version of its subject, by id."""
+        as_given, decoder = {_AS_GIVEN: query.value}, self._schemas.decoder
+        is_text = "value" in request.query and not flag(request.query, "raw")
+        if query.field.strip() != KEY or not is_text or (query.prefix and not query.value):
+            return as_given
+        await decoder.update_subjects()
+        catalog = BrokerCatalog(decoder)
+        if not (subject := catalog.subject(topic, "key")).ids:
+            return as_given
+        if query.prefix:
+            raise InvalidRequest(
+                f"keys with the schema of {subject.name} cannot be found by a prefix; give the whole key, or pass "
+                "`raw=1` to compare stored bytes"
+            )
+        async with self._queue.turn(peer_of(request)):
+            values = await asyncio.to_thread(stored_keys, catalog, subject, query.value) | as_given
+        return values if query.newest_first else dict(reversed(values.items()))
 
     def _undecoded(self, query: LookupRequest, result: LookupResult) -> tuple[int | None, int | None, str] | None:
         """Return the number of records that the leader has not decoded, and the offset and error of the first."""
@@ -133,6 +163,7 @@ class _Probe:
         request: web.Request,
         topic: TopicInfo,
         query: LookupRequest,
+        values: dict[int, bytes],
         undecoded: Callable[[LookupResult], object],
     ) -> None:
         self._undecoded = undecoded
@@ -141,6 +172,7 @@ class _Probe:
         self._request = request
         self._topic = topic
         self._query = query
+        self._values = values
         self._has_no_match: dict[int, bool] = {}
 
     async def count_without_match(self, partitions: list[int], deadline: float) -> int:
@@ -159,12 +191,16 @@ class _Probe:
     async def _ask(self, partitions: list[LookupPartition]) -> None:
         """Ask one leader. An error is left to the partition's own search, as is that of an older broker."""
         with suppress(FlyqError):
-            message = replace(self._query, partitions=partitions, limit=1)
-            found, _ = await self._dispatch(self._request, apis.LOOKUP, message)
-            for result in found.partitions:
-                needs_search = result.error or result.deferred or result.offsets or self._undecoded(result)
-                if not needs_search and result.next == SEARCH_COMPLETE:
-                    self._has_no_match[result.partition] = True
+            without_match = {each.partition for each in partitions}
+            for value in self._values.values():
+                message = replace(self._query, partitions=partitions, value=value, limit=1)
+                found, _ = await self._dispatch(self._request, apis.LOOKUP, message)
+                without_match &= {result.partition for result in found.partitions if not self._needs_search(result)}
+            self._has_no_match.update(dict.fromkeys(without_match, True))
+
+    def _needs_search(self, result: LookupResult) -> bool:
+        is_open = result.error or result.deferred or result.next != SEARCH_COMPLETE
+        return bool(is_open or result.offsets or self._undecoded(result))
 
 
 def _parse_query(query: Any) -> LookupRequest:
@@ -188,16 +224,19 @@ def _parse_query(query: Any) -> LookupRequest:
     return LookupRequest([], field, data, prefix, order == "newest", int(limit), formats=ALL_FORMATS)
 
 
-def _cursor(text: str, partition_ids: list[int]) -> tuple[int, int]:
-    """Parse a cursor into a position in the list `partition_ids` and the offset at which to continue."""
+def _cursor(text: str, partition_ids: list[int], schema_ids: list[int]) -> tuple[int, int, int]:
+    """Parse a cursor into a position in `partition_ids`, the offset at which to continue, and one in `schema_ids`."""
     if not text:
-        return 0, DEFAULT_START
-    partition, _, start = text.partition(":")
-    if partition not in map(str, partition_ids) or not (start == "-1" or (start.isascii() and start.isdigit())):
+        return 0, DEFAULT_START, 0
+    partition, _, rest = text.partition(":")
+    start, has_schema, schema_id = rest.partition(":")
+    schema_id = schema_id if has_schema else str(_AS_GIVEN)
+    is_known = partition in map(str, partition_ids) and schema_id in map(str, schema_ids)
+    if not is_known or not (start == "-1" or (start.isascii() and start.isdigit())):
         raise InvalidRequest("`cursor` must come from the previous response")
     if len(start) > 18:
         raise InvalidRequest("`cursor` has no valid offset")
-    return partition_ids.index(int(partition)), int(start)
+    return partition_ids.index(int(partition)), int(start), schema_ids.index(int(schema_id))
 
 
 async def _format_matches(

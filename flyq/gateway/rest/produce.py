@@ -17,6 +17,7 @@ from flyq.gateway.responses import json_response
 from flyq.gateway.rest.key_hashes import KeyHashWarnings
 from flyq.gateway.rest.produce_input import InputRecord, PartitionWrite, check_expiry, parse_records, plan_writes
 from flyq.gateway.rest.produce_outcomes import ProduceOutcomes
+from flyq.gateway.rest.produce_schemas import RecordEncoder, codecs_of
 from flyq.gateway.upgrade import peer_of
 from flyq.host.clock import Clock, stopwatch
 from flyq.model import limits
@@ -28,11 +29,14 @@ from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
 from flyq.protocol.request import Peer, Reply, Request
 from flyq.records.partitioner import PARTITIONERS
+from flyq.registry.decoder import RecordDecoder
+from flyq.registry.writing import RAW
 
 T = TypeVar("T")
 
 _CONTENT_TYPES = ("application/json", "application/x-ndjson", "application/jsonl")
 """A web page from another origin cannot send these without a CORS preflight, which the broker refuses."""
+_PARAMETERS = ("partial", "raw", "key_codec", "value_codec", "message")
 _BROWSER_HEADERS = ("Origin", "Referer", "Sec-Fetch-Site", "Cookie")
 _MAX_INLINE_PARSE_BYTES = 2 * limits.KIB
 """Larger bodies are parsed in a thread."""
@@ -61,6 +65,7 @@ class RestProduce:
         expiry_ms: Callable[[str], int | None],
         compacts: Callable[[str], bool],
         partitioners: dict[str, PluginStatus],
+        decoder: RecordDecoder,
     ) -> None:
         """`expiry_ms` returns the age at which retention deletes a topic's records, or None if it never does.
 
@@ -68,6 +73,8 @@ class RestProduce:
         if it is a plugin.
         """
         self._partitioners = partitioners
+        self._decoder = decoder
+        self._encoder_lock = asyncio.Lock()  # the subprocess is slow at times, so it must not hold up the parser
         self._expiry_ms = expiry_ms
         self._registry = registry
         self._wall_ms = clock.wall_ms
@@ -95,16 +102,15 @@ class RestProduce:
             raise error_from_code(topic.error, topic.message, topic.details)
         if request.content_type not in _CONTENT_TYPES and not _is_command_line_form(request):
             raise web.HTTPUnsupportedMediaType(reason="Content-Type must be application/json; with curl, use --json")
-        if request.query and request.query.keys() != {"partial"}:
-            raise InvalidRequest(
-                "this request takes no query parameters but partial; set key and partition in each record"
-            )
         is_partial = flag(request.query, "partial")
+        encoder = await self._encoder(request, topic.name)
         async with self._bodies.read(request, peer) as body:
-            if is_small := len(body.data) <= _MAX_INLINE_PARSE_BYTES:
-                plan = self._plan(body, topic, is_partial)
-            else:
-                plan = await self._in_parser(partial(self._plan, body, topic, is_partial))
+            is_small = len(body.data) <= _MAX_INLINE_PARSE_BYTES
+            read = partial(self._read, body, topic, encoder, is_partial)
+            plan = read() if is_small else await self._in_parser(read)
+            if not isinstance(plan, _Plan):
+                async with self._encoder_lock:
+                    plan = await asyncio.to_thread(plan)
             writes, warning, outcomes = plan.writes, plan.warning, ProduceOutcomes(topic, plan.records)
             if plan.hashes_keys and self._key_hashes.applies_to(topic):
                 mismatch = await self._key_hashes.warning(request, topic)
@@ -124,14 +130,32 @@ class RestProduce:
                     writes = await self._in_parser(outcomes.next_writes) if outcomes.has_waiting else []
             return json_response(*outcomes.response(warning))
 
+    async def _encoder(self, request: web.Request, topic: str) -> RecordEncoder:
+        if request.query.keys() - set(_PARAMETERS):
+            raise InvalidRequest(
+                f"this request takes no query parameters but {', '.join(_PARAMETERS)}; set key and partition in each "
+                "record"
+            )
+        if set(codecs_of(request.query).values()) != {RAW}:
+            await self._decoder.update_subjects()
+        return RecordEncoder(self._decoder, topic, request.query)
+
     async def _in_parser(self, work: Callable[[], T]) -> T:
         async with self._parser_lock:
             return await asyncio.get_running_loop().run_in_executor(self._parser, work)
 
-    def _plan(self, body: Body, topic: m.TopicInfo, is_partial: bool) -> _Plan:
+    def _read(
+        self, body: Body, topic: m.TopicInfo, encoder: RecordEncoder, is_partial: bool
+    ) -> _Plan | Callable[[], _Plan]:
+        """If the records need schemas, return the rest of the work, which blocks."""
         now_ms = self._wall_ms()
         records = parse_records(body.data, now_ms)
         body.data = bytearray()
+        if encoder.applies_to(records):
+            return lambda: self._plan(encoder.encode(records), now_ms, topic, is_partial)
+        return self._plan(records, now_ms, topic, is_partial)
+
+    def _plan(self, records: list[InputRecord], now_ms: int, topic: m.TopicInfo, is_partial: bool) -> _Plan:
         backdated = any(record.timestamp < now_ms for record in records)
         warning = check_expiry(records, now_ms, self._expiry_ms(topic.name)) if backdated else None
         is_plugin = topic.partitioner and not PARTITIONERS.is_built_in(topic.partitioner)

@@ -39,6 +39,7 @@ class DescribeSchemasRequest(Message):
         serialized: Return Protobuf as a file descriptor in base64.
         inherited: For a subject without its own setting, return the registry's.
         exact: Look up only a version that a registration would return.
+        may_lag: During an outage, answer from the broker's copy, if it has one.
     """
 
     query: Query = Query.SUBJECTS
@@ -55,6 +56,7 @@ class DescribeSchemasRequest(Message):
     offset: Number = 0
     limit: Number | None = None
     exact: bool = False
+    may_lag: bool = False
 
 
 class RegisterSchemaRequest(Message):

@@ -10,7 +10,7 @@ from flyq.cli.admin.schemas.source import parse_level, parse_type
 from flyq.client.schemas.cache import Registered, parse_response
 from flyq.model.errors import FlyqError
 from flyq.records.builder import encode_batch
-from flyq.registry.jobs import Item
+from flyq.registry.jobs import Action, Item
 from flyq.registry.loaded import LoadedSchemas
 from flyq.registry.records import Version, decode_batches
 from flyq.registry.state import RegistryState
@@ -75,7 +75,8 @@ def _loaded():
 
 
 def _framed_record(data):
-    msgspec.msgpack.encode(_loaded().convert([Item(data[: framing.PREFIX_SIZE], data, False, "")]))
+    for action in (Action.SHOW, Action.SEARCH):
+        msgspec.msgpack.encode(_loaded().convert([Item(data[: framing.PREFIX_SIZE], data, action, "")]))
 
 
 def _argument(argument):

@@ -57,7 +57,7 @@ def test_another_protobuf_message_is_chosen_by_name(flyq, topic, register):
     register("PROTOBUF")
     assert "it has Order, Refund" in flyq("produce", topic, *SCHEMA, "--message", "Refnud", "{}").err
     assert flyq("produce", topic, *SCHEMA, "--message", "Refund", '{"reason": "late"}').code == 0
-    assert flyq("tail", topic).out == b'{"reason":"late"}\n'
+    assert flyq("tail", topic).out == b'{"@type":"Refund","reason":"late"}\n'
 
 
 def test_keys_with_a_schema_are_written_and_found(flyq, topic, register):

@@ -7,6 +7,7 @@ import json
 import aiohttp
 import pytest
 
+import flyq
 from tests.support.clusters.cluster import ProcessCluster
 from tests.support.registry import Registry, framed, record
 
@@ -82,7 +83,12 @@ async def test_a_broker_without_a_leader_serves_what_it_knows_and_denies_nothing
 
 async def test_every_broker_can_use_a_schema_at_once(cluster: ProcessCluster) -> None:
     client, registry = await cluster.client(), Registry(cluster.nodes[1].address)
-    configs = {"checked": {"validators": "schema"}, "indexed": {"index.secondary": "json:a"}, "browsed": {}}
+    configs = {
+        "checked": {"validators": "schema"},
+        "indexed": {"index.secondary": "json:a"},
+        "browsed": {},
+        "posted": {},
+    }
     await client.admin.create_topics({name: {"num_partitions": 3, "configs": it} for name, it in configs.items()})
     numbers = itertools.count()
     async with client.producer() as producer:
@@ -95,6 +101,12 @@ async def test_every_broker_can_use_a_schema_at_once(cluster: ProcessCluster) ->
             await write_with_new_schema("checked")
             await write_with_new_schema("indexed")
             assert len([found async for found in client.lookup("indexed", "json:a", "1")]) == 3 * count
+            schema_id = await registry.register("posted-value", record("a", optional=(f"f{count}",)))
+            url = f"http://{node.address}/v1/topics/posted/records"
+            async with aiohttp.request("POST", url, json={"value": {"a": 1}, "partition": count - 1}) as response:
+                assert response.status == 200
+            [batch] = [batch async for batch in client.read(partitions=[flyq.TopicPartition("posted", count - 1)])]
+            assert batch.records[0].value == framed(schema_id) + b"\0"
             await write_with_new_schema("browsed")
             _, page = await node.get("/v1/topics/browsed/records?value=%22a%22:1", 30)
             assert len(json.loads(page)["records"]) == 3 * count

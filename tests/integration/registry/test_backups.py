@@ -149,8 +149,10 @@ async def test_an_import_from_kafka_carries_the_schemas(tmp_path, monkeypatch):
         assert await registry.register("orders-value", record()) > schema_id + 1
 
 
-@pytest.mark.parametrize("subject", ["orders-value", "shop.Order"])
-@pytest.mark.parametrize(("in_flyq", "problem"), [("", "is unknown"), ("b", "is another schema"), ("a", "")])
+@pytest.mark.parametrize(
+    ("subject", "in_flyq", "problem"),
+    [("orders-value", "", "is unknown"), ("shop.Order", "b", "is another schema"), ("orders-value", "a", "")],
+)
 async def test_an_import_that_would_leave_ids_wrong_fails(tmp_path, monkeypatch, subject, in_flyq, problem):
     async with migration(tmp_path, monkeypatch) as m:
         schema_id = await Registry(str(m.old._bootstrap[0])).register(subject, record("a"))

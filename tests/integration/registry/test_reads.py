@@ -76,7 +76,7 @@ async def test_pages_add_decoded_fields(topic):
     await topic.registry.register("earlier", record("order"))
     await topic.fill(*await topic.three_formats(), b"plain", prefix(UNKNOWN) + b"x", None)
     page, raw = await topic.get(), await topic.get(raw=1)
-    copy = await topic.call("POST", f"/topics/{topic.name}/records", json=page)
+    copy = await topic.call("POST", f"/topics/{topic.name}/records?raw=1", json=page)
     assert len(copy["records"]) == 6
     decoded = [found.pop("decoded", {}).get("value") for found in page["records"]]
     assert page == raw

@@ -63,7 +63,7 @@ def test_too_many_schemas_in_turn_are_mostly_kept(monkeypatch):
     monkeypatch.setattr(loaded, "_MAX_TEXT_BYTES", 110 * 1024)
     schemas, misses = LoadedSchemas(), 0
     for number in [*range(110)] * 5:
-        if not schemas.convert([jobs.Item(bytes([number]), task(number).data, False, "")]):
+        if not schemas.convert([jobs.Item(bytes([number]), task(number).data, jobs.Action.SHOW, "")]):
             schemas.load(bytes([number]), named(number))
             misses += 1
     assert 110 < misses < 300
@@ -112,5 +112,5 @@ def test_a_missing_library_is_reported(monkeypatch):
     monkeypatch.setitem(sys.modules, "flyq.schema.payloads.avro", None)
     schemas = LoadedSchemas()
     schemas.load(b"", named(1))
-    [(code, message)] = schemas.convert([jobs.Item(b"", task(1).data, False, "")])
+    [(code, message)] = schemas.convert([jobs.Item(b"", task(1).data, jobs.Action.SHOW, "")])
     assert code == UsageError.code and "install FlyQ with [schema]" in message

@@ -23,6 +23,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB
 from flyq.model.messages.core import NO_EPOCH
 from flyq.model.names import SCHEMAS_TOPIC
+from flyq.model.topic_config import RESTORE_INCOMPLETE
 from flyq.records.decoding import budget
 from flyq.records.header import MAGIC
 from flyq.records.isolation.visibility import with_holes
@@ -85,6 +86,11 @@ class SchemaFollower:
     def is_loading(self) -> bool:
         """Whether the topic exists, but has not been read to its end yet. Any thread may ask."""
         return self.leader_epoch == NO_EPOCH and self.exists
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the topic is still being imported, restored or followed by a standby."""
+        return (topic := self.topic()) is not None and RESTORE_INCOMPLETE in topic.configs
 
     def definition(self, schema_id: int) -> Definition | None:
         """Return a schema from memory, in any thread. None does not mean that the id is unknown; see `find`.

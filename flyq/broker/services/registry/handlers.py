@@ -49,6 +49,7 @@ class SchemaRegistry:
 
     def __init__(self, cluster: ClusterContext, logs: LogContext, authorizer: RequestAuthorizer) -> None:
         self._broker_id, self._authorizer = cluster.broker_id, authorizer
+        self._decoder = logs.decoder
         self._checker = SchemaChecker()
         self.follower = SchemaFollower(cluster, logs)
         self.writer = SchemaWriter(cluster, logs, self.follower, self._checker)
@@ -105,6 +106,9 @@ class SchemaRegistry:
 
     async def _describe_current(self, request: _Describe) -> Reply[SchemasResponse]:
         message = request.message
+        if message.may_lag:
+            await self._decoder.update_subjects()
+            return await self._answer(request)
         is_numbered = message.query is Query.VERSION and message.version != LATEST
         if not (is_numbered or message.query in (Query.SCHEMA, Query.LOOKUP)):
             await self.follower.catch_up()

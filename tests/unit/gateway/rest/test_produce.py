@@ -66,11 +66,10 @@ async def test_only_a_plugin_partitioner_has_a_status(server, partitioner, topic
 
 def plan_of(*records):
     """Plan a write at the time 5000, to a topic whose records expire after a second."""
-    produce = SimpleNamespace(_wall_ms=lambda: 5000, _expiry_ms=lambda topic: 1000)
+    produce = SimpleNamespace(_expiry_ms=lambda topic: 1000)
     partitions = [m.PartitionInfo(0, 1, 1, [1], [1])]
     topic = m.TopicInfo(name="t", topic_id=7, partitions=partitions, max_message_bytes=10**6)
-    body = SimpleNamespace(data=bytearray(json.dumps({"records": records}).encode()))
-    return RestProduce._plan(produce, body, topic, False)
+    return RestProduce._plan(produce, parse_records(json.dumps(records).encode(), 5000), 5000, topic, False)
 
 
 def test_one_expired_record_among_current_ones_is_warned_of():
