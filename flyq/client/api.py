@@ -345,7 +345,8 @@ class Client:
             listener: A `RebalanceListener`, or an object with some of its methods. Once it has raised, the consumer
                 delivers no more records and raises `ListenerFailed`.
             auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
-                The default is `"earliest"` with a `group_id`, and `"latest"` without one.
+                The default is `"earliest"`, except that a consumer without a `group_id` starts at the end, and returns
+                there from an offset beyond it.
             fetch_max_wait_ms: How long the broker waits for `fetch_min_bytes`.
             fetch_min_bytes: The amount of data that completes a fetch early.
             fetch_max_bytes: The size limit of a fetch response.
@@ -365,10 +366,12 @@ class Client:
             UsageError: A setting is invalid or requires `group_id`.
             ClientClosed: The client is closed.
         """
+        has_explicit_offset_reset = auto_offset_reset is not None
         if auto_offset_reset is None:
             auto_offset_reset = "latest" if group_id is None else "earliest"
         settings = ConsumerSettings(
             auto_offset_reset=auto_offset_reset,
+            has_explicit_offset_reset=has_explicit_offset_reset,
             fetch_max_wait_ms=to_ms(fetch_max_wait_ms),
             fetch_min_bytes=fetch_min_bytes,
             fetch_max_bytes=fetch_max_bytes,

@@ -166,6 +166,7 @@ class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Consumer settings; see docs/reference/client.md."""
 
     auto_offset_reset: str = "latest"
+    has_explicit_offset_reset: bool = True
     fetch_max_wait_ms: int = 500
     fetch_min_bytes: int = 1
     fetch_max_bytes: int = 16 * MIB

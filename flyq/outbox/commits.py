@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import re
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -64,6 +65,8 @@ class _Root:
     unasked: set[sa.Connection] = field(default_factory=set)
     """The connections that were in use unwatched, and whose database has not been asked about writes."""
     is_checked: bool = False
+    handled_error_id: int | None = None
+    """Identifies the exception in whose `except` block the latest row was written."""
 
 
 _work: WeakKeyDictionary[SessionTransaction, _Work] = WeakKeyDictionary()
@@ -140,6 +143,7 @@ def note_row(session: Session, connection: sa.Connection, topic: str, *, is_shar
     """Record an outbox row. `is_shared` says that the application has passed the connection to the session."""
     work = _current_work(session)
     work.rows[connection] = topic
+    _root(session).handled_error_id = id(sys.exception())
     if is_shared:  # its owner, or another session, may have written the data
         work.possibly_written.add(connection)
 
@@ -263,17 +267,21 @@ def _committed(session: Session) -> None:
 
 
 def _ended(session: Session, transaction: SessionTransaction) -> None:
-    _roots.pop(transaction, None)
+    root = _roots.pop(transaction, None)
     if (work := _work.pop(transaction, None)) is None:
         return
     if transaction.parent is not None:
         _work.setdefault(transaction.parent, _Work()).add(work)
         return
+    # Rows that are discarded with their data lose nothing, and the application's own exception must not be replaced.
+    if work.written or work.probably_written or root is None or root.is_checked:
+        return
+    if (error := sys.exception()) is not None and id(error) != root.handled_error_id:
+        return
     for connection, topic in work.rows.items():
         # A session that has joined its connection's transaction leaves the outcome to that connection.
         if not connection.in_transaction() or session.join_transaction_mode == "create_savepoint":
-            _log.warning(
-                "a record for %s was discarded, because its session was closed without a commit or a rollback; call "
-                "publish() before the commit() that saves the data",
-                topic,
+            raise UsageError(
+                f"a record for {topic} was discarded, because its session was closed without a commit; call publish() "
+                "before the commit() that saves the data, or rollback() to discard it"
             )

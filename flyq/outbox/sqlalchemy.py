@@ -84,7 +84,8 @@ def publish(
 
     Raises:
         UsageError: The session is asynchronous, a mock or in autocommit mode, or it is unclear which database to use.
-            The session's commit raises this if the record and the data would certainly commit separately.
+            The session's commit raises this if the record and the data would certainly commit separately, and
+            closing the session raises it if the record is left uncommitted without data.
         InvalidRecord: An argument has the wrong type, or a serializer failed.
     """
     serializer = RecordSerializer.of(key_serializer, value_serializer, wait=wait_in_own_loop)

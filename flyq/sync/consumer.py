@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from concurrent.futures import Executor
 from datetime import timedelta
 from functools import partial, partialmethod
+from threading import get_ident
 from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar
 
@@ -65,6 +66,8 @@ class Consumer(Generic[K, V]):
         self._latest_read: Call[Any] | None = None
         self._cursor = _NO_RECORDS
         """The records of the current batch that have not been returned yet."""
+        self._reader: int | None = None
+        """The thread that last asked for a single record."""
         connection.close_when_dropped(self, lambda: not inner.is_closed, inner.aclose)
 
     # -- lifecycle ----------------------------------------------------------------------------------------
@@ -81,10 +84,9 @@ class Consumer(Generic[K, V]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # If `kind` is None, the block ended normally, so the records already returned count as processed.
         self._cursor = _NO_RECORDS
         if not self._inner._has_ended:
-            self._connection.close_part(partial(self._inner.__aexit__, kind, None, None))
+            self._connection.close_part(partial(self._inner._leave, kind, is_reader=self._reader == get_ident()))
 
     def start(self) -> None:
         """Resolve topics and start positions, and begin prefetching, unless already started.
@@ -124,6 +126,7 @@ class Consumer(Generic[K, V]):
     def _iterate(self) -> Iterator[AnyRecord]:
         background = self._background
         while True:
+            self._reader = get_ident()
             for record in _NO_RECORDS if background.fork_noticed else self._cursor:
                 yield record
                 if background.fork_noticed:
@@ -144,6 +147,7 @@ class Consumer(Generic[K, V]):
 
     @same_doc(AsyncConsumer.getone)
     def getone(self) -> ConsumerRecord[K, V]:
+        self._reader = get_ident()
         while True:
             for record in _NO_RECORDS if self._background.fork_noticed else self._cursor:
                 return record

@@ -64,7 +64,7 @@ def test_the_last_hook_of_a_commit_may_write_the_data(shop, session):
     assert waiting(shop) == 1
 
 
-def test_a_proxy_can_stand_for_several_sessions(shop, caplog):
+def test_a_proxy_can_stand_for_several_sessions(shop):
     class Proxy:
         __class__ = Session
 
@@ -73,9 +73,8 @@ def test_a_proxy_can_stand_for_several_sessions(shop, caplog):
 
     proxy = Proxy()
     for _ in range(2):
-        with Session(shop) as current:
+        with pytest.raises(UsageError, match="was discarded"), Session(shop) as current:
             publish(proxy, "prices", "not committed")
-    assert caplog.text.count("was discarded") == 2
 
 
 def test_other_sessions_call_no_flyq_code(shop):

@@ -1659,6 +1659,7 @@ class Admin:
         standby: bool = False,
         include_revoked: bool = False,
         allow_open_access: bool = False,
+        allow_expired: bool = False,
         offset_gap: int = 0,
         store_topics: Mapping[str, str] | None = None,
         history: str | None = None,
@@ -1682,6 +1683,8 @@ class Admin:
             standby: Copy only the new records, and leave the topics closed. A later call without it opens them.
             include_revoked: Also restore the users, tokens and ACLs that this cluster has deleted since the backup.
             allow_open_access: Restore although the original cluster enforced ACLs and this one does not.
+            allow_expired: Restore although the topics' retention will delete old records. To keep those, set
+                `retention.ms` in `configs` instead.
             offset_gap: Leave this many offsets unused in each partition, so that new records do not take those of lost
                 ones, and no running consumer skips them. It has no effect with `standby`.
             store_topics: `NAME:PARTITIONS` for each directory of a remote store that lacks a description, or `NAME`
@@ -1700,7 +1703,7 @@ class Admin:
             StorageFull: The disks have no room to `replace` a topic. Nothing was changed.
             UsageError: `standby` is combined with `replace` or `rename`, the cluster would be its own standby, or
                 `offset_gap` is not from 0 to 2**31 - 1. Or a remote store needs `store_topics`, `history` or
-                `skip_objects`. Or the restore needs `allow_open_access`.
+                `skip_objects`. Or the restore needs `allow_open_access` or `allow_expired`.
             UnsupportedVersion: The backup is too old for `standby`.
             UnknownTopic: The backup lacks one of `topics`, or a topic in `rename` is not being restored.
             TopicExists: A topic exists in the cluster, and `replace` is not set. Without `topics`, a topic that has
@@ -1721,6 +1724,7 @@ class Admin:
             standby=standby,
             include_revoked=include_revoked,
             allow_open_access=allow_open_access,
+            allow_expired=allow_expired,
             offset_gap=offset_gap,
         )
         skipped = [skip_objects] if isinstance(skip_objects, str) else list(skip_objects)

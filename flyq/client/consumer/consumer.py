@@ -147,6 +147,13 @@ class Consumer(Generic[K, V]):
     ) -> None:
         await self.aclose()
 
+    async def _leave(self, kind: type[BaseException] | None, *, is_reader: bool) -> None:
+        """End a `with` block. `is_reader` says whether its task or thread is the one that read last."""
+        await self.aclose()
+
+    def _mark_processed(self) -> None:
+        """Subclass hook: the application has handled every returned record."""
+
     async def _close_without_raising(self) -> None:
         await self.aclose()
 

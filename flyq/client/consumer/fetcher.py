@@ -97,6 +97,7 @@ class Fetcher:
         self._send_due = False
         self._cache_version = cluster.cache.version
         self.resolver = PositionResolver(cluster, self.state, self._reset_policy, self._changed_by_resolver)
+        self.resolver.resumes_at_oldest = not settings.has_explicit_offset_reset
         self._replacement_reported = False
         cluster.on_replaced.add(self._cluster_replaced)
 

@@ -40,6 +40,8 @@ class PositionResolver:
         the partitions of a deleted topic and treats a recreated topic as a new one."""
         self.unassigns_deleted_topics = False
         """Whether the partitions of a deleted topic are unassigned, instead of raising an error."""
+        self.resumes_at_oldest = False
+        """Whether a position that retention has removed continues at the oldest record, whatever the policy."""
         self.on_recreated: Callable[[PartitionState], None] = lambda state: None
         self.state = state
         self._cluster = cluster
@@ -109,7 +111,8 @@ class PositionResolver:
             return True
         if self._reset_policy is None or not isinstance(state.error, OffsetOutOfRange):
             return False
-        self.reset(state, self._reset_policy, state.error.message)
+        skips_nothing = self.resumes_at_oldest and state.fetch_from < state.error.details.get("start", 0)
+        self.reset(state, Reset(AT_EARLIEST) if skips_nothing else self._reset_policy, state.error.message)
         return True
 
     def flag_missing_positions(self) -> bool:

@@ -317,6 +317,12 @@ class AssignmentState:
         self.processing.clear()
         return True
 
+    def forget_unfinished(self) -> None:
+        """Keep the records that the application is still processing out of every later commit."""
+        for owned in self.processing:
+            owned.delivered = None
+        self.processing.clear()
+
     def offsets_to_commit(self) -> dict[AssignedPartition, OffsetAndMetadata]:
         """Return the offsets that are processed but not committed.
 

@@ -16,6 +16,8 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module", autouse=True)
 def sample(address: str) -> None:
     async def write() -> None:
+        async with transaction_writer(address, "ended") as writer:
+            await writer.write_sample()
         async with transaction_writer(address, "t") as writer:
             await writer.write_sample()
             await writer.write("one", b"open")
@@ -27,12 +29,13 @@ def sample(address: str) -> None:
 def test_consume_and_tail(flyq: Flyq, uncommitted: bool) -> None:
     options = ["--isolation-level", "read_uncommitted"] * uncommitted
     values = [value for _, value in ([*EVERYTHING, (END, b"open")] if uncommitted else COMMITTED)]
+    topic = "t" if uncommitted else "ended"  # otherwise `consume` would wait for the open transaction
     for arguments, expected in (
-        (["consume", "t", "-o", "start", "-e"], values),
-        (["consume", "t", "-o", "-2", "-e"], values[-2:]),
-        (["consume", "t", "-o", "10", "-e"], [b"a4", b"open"] * uncommitted),
-        (["consume", "t", "-g", f"g-{uncommitted}", "-o", "start", "-e"], values),
-        (["consume", "t", "--where", "key=k", "--order", "newest", "-n", 1], values[-1:]),
+        (["consume", topic, "-o", "start", "-e"], values),
+        (["consume", topic, "-o", "-2", "-e"], values[-2:]),
+        (["consume", topic, "-o", "10", "-e"], [b"a4", b"open"] * uncommitted),
+        (["consume", topic, "-g", f"g-{uncommitted}", "-o", "start", "-e"], values),
+        (["consume", topic, "--where", "key=k", "--order", "newest", "-n", 1], values[-1:]),
         (["tail", "t", "-n", 3], values[-3:]),
     ):
         result = flyq(*arguments, *options)

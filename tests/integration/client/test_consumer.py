@@ -666,7 +666,7 @@ async def test_a_moved_leader_is_followed(broker: FakeBroker, client: Client) ->
         assert second.seen(apis.FETCH)[0].partitions[0].leader_epoch == 2
 
 
-@pytest.mark.parametrize(("policy", "offset"), [("earliest", 5), ("latest", 20)])
+@pytest.mark.parametrize(("policy", "offset"), [("earliest", 5), ("latest", 20), (None, 5)])
 async def test_an_out_of_range_offset_applies_the_reset_policy(
     broker: FakeBroker, client: Client, events: Events, policy: str, offset: int
 ) -> None:
@@ -677,6 +677,16 @@ async def test_an_out_of_range_offset_applies_the_reset_policy(
         await events.wait_for("offset_reset")
         assert await consumer.position(T0) == offset
         assert events.of("offset_reset")[0].facts == {"old": 1, "topic": "t", "partition": 0}
+
+
+async def test_by_default_an_offset_beyond_the_end_repeats_nothing(
+    broker: FakeBroker, client: Client, events: Events
+) -> None:
+    fill(log_of(broker), 20)
+    async with client.consumer("t") as consumer:
+        consumer.seek(T0, 21)
+        await events.wait_for("offset_reset")
+        assert await consumer.position(T0) == 20
 
 
 async def test_an_out_of_range_offset_without_a_reset_policy_raises(broker: FakeBroker, client: Client) -> None:

@@ -175,6 +175,7 @@ async def test_a_seek_while_a_call_collects_records_moves_the_group(
         consumer.seek(PLACES[0], 3)
         consumer.pause(PLACES[0])
         assert {record.partition for record in (await gathering).records} == {1}
+        await consumer.commit()
     assert [groups.offsets()[number] for number in (0, 1)] == [3, 10]
 
 
@@ -321,6 +322,7 @@ async def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
         fill(broker.topics["t"].logs[1], 1)
         broker.changed()
         assert set((await gathering).offsets) == {PLACES[1]}
+        await consumer.commit()
     assert groups.offsets() == {0: 0, 1: 1}
 
 
@@ -338,6 +340,7 @@ async def test_records_collected_but_not_returned_are_not_committed(
         broker.changed()
         assert len((await gathering).records) == 10
         assert groups.offsets()[0] == 0
+        await consumer.commit()
     assert groups.offsets()[0] == 10
 
 

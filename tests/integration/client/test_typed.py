@@ -86,6 +86,8 @@ async def test_an_undecodable_record_is_raised_until_skipped(client, way, group)
                 assert (await consumer.committed())[TP].offset == offset
             assert consumer.skip_corrupt() == {TP: offset + 1}
             assert consumer.skip_corrupt() == {}
+        if group and way in ("getmany", "batches"):
+            await consumer.commit()
     if group:
         assert (await client.admin.group_offsets(group))[TP].offset == 8
 

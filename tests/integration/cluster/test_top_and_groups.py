@@ -43,6 +43,7 @@ async def test_with_a_broker_that_dies(cluster: ProcessCluster) -> None:
         read = 0
         while read < 120:
             read += sum(map(len, (await consumer.getmany(timeout_ms=500)).values()))
+        await consumer.commit()
     await flyq(cluster, "admin", "groups", "reset-offsets", "shop", "orders", "--shift-by", -5, "-y")
 
     healthy = await top(cluster)

@@ -72,6 +72,7 @@ def test_topic_changes_while_the_worker_is_down(client: sync.Client, address: st
     assert lag(client, topic) == 3
     with client.consumer(topic, group_id=topic, **LATEST) as consumer:
         assert read(consumer, 3) == [b"after"] * 3
+        consumer.commit()
     assert lag(client, topic) == 0
 
 
@@ -89,6 +90,7 @@ def test_topic_is_recreated_while_the_worker_is_up(client: sync.Client, address:
         while kind != "member" and not client.events.counts["offset_reset"] and time.monotonic() < deadline:
             time.sleep(0.01)  # without membership, reading a topic that is known as deleted raises
         assert read(consumer, 1) == [b"after"]
+        consumer.getmany()  # marks the record as processed
     if group is not None:
         assert client.admin.group_offsets(group)[tp].offset == 1
 

@@ -349,6 +349,7 @@ def test_interrupted_reads_skip_nothing(client: sync.Client, filled: str) -> Non
                 pass
             if len(found) >= 100:
                 break
+        consumer.commit()
     assert found == list(range(100))
     assert committed(client, filled, f"{filled}-g") == 100
 

@@ -207,6 +207,8 @@ def test_reading(client, topic, then, method, fetched):
             with point.armed():
                 take(consumer, method, iterators, found)
             assert consumer.position(partition) == len(found)
+        if method in ("getmany", "batches"):
+            consumer.commit()
     assert sorted(record.offset for record in found) == list(range(len(found)))
     assert client.admin.group_offsets(topic)[partition].offset == len(found)
 

@@ -58,12 +58,22 @@ async def test_a_failed_last_commit_is_retried_until_the_application_takes_over(
     assert (JOBS in await client.admin.group_offsets("g")) == (then == "close")
 
 
-@pytest.mark.parametrize("topic", ["jobs", "dead"])
-async def test_reading_the_dead_letter_topic(client: Client, caplog: pytest.LogCaptureFixture, topic: str) -> None:
-    for consumer in client.consumer("jobs", **GROUP), client.consumer(partitions=[JOBS], **GROUP | {"group_id": "h"}):
-        async with consumer:
-            await run_one(consumer, dead_letter_topic=topic)
-    assert caplog.text.count("is read by this consumer") == (2 if topic == "jobs" else 0)
+@pytest.mark.parametrize("is_member", [True, False])
+async def test_a_run_cannot_read_its_dead_letter_topic(client: Client, is_member: bool) -> None:
+    async def handle(record):
+        with pytest.raises(e.UsageError, match="is read by this consumer"):
+            await (consumer.subscribe("jobs", "dead") if is_member else consumer.assign([JOBS, ("dead", 0)]))
+        refusals.append(record.offset)
+        await consumer.aclose()
+
+    refusals = []
+    async with (
+        client.consumer("jobs", **GROUP) if is_member else client.consumer(partitions=[JOBS], **GROUP) as consumer
+    ):
+        with pytest.raises(e.UsageError, match="is read by this consumer"):
+            await consumer.run(handle, dead_letter_topic="jobs")
+        await consumer.run(handle, dead_letter_topic="dead")
+    assert refusals
 
 
 @pytest.mark.parametrize("new_producer", [False, True])

@@ -73,7 +73,7 @@ async def test_autocommit_is_refused_unless_the_application_emits_begin(tmp_path
 
 
 @pytest.mark.parametrize(
-    ("steps", "warnings"),
+    ("steps", "errors"),
     [
         ("commit publish", 1),
         ("publish commit publish publish", 1),
@@ -85,20 +85,41 @@ async def test_autocommit_is_refused_unless_the_application_emits_begin(tmp_path
         ("savepoint publish undo", 0),
         ("savepoint publish rollback", 0),
         ("publish savepoint undo", 1),
+        ("write commit read publish", 1),
+        ("write publish", 0),
+        ("publish write", 0),
     ],
 )
-def test_closing_a_session_with_an_uncommitted_row_is_reported(main, steps, warnings, caplog):
+def test_closing_a_session_with_an_uncommitted_row_raises(main, steps, errors):
     session = scoped_session(sessionmaker(main))
     actions = {
         "publish": lambda: publish(session, "orders", "1"),
+        "write": lambda: session.execute(sa.text("INSERT INTO audit VALUES (1)")),
+        "read": lambda: session.execute(sa.text("SELECT * FROM audit")).all(),
         "savepoint": session.begin_nested,
         "release": lambda: session().get_nested_transaction().commit(),
         "undo": lambda: session().get_nested_transaction().rollback(),
     }
+    with main.begin() as connection:
+        connection.execute(sa.text("CREATE TABLE audit (id INTEGER)"))
     for step in steps.split():
         (actions.get(step) or getattr(session, step))()
-    session.remove()
-    assert caplog.text.count("a record for orders was discarded") == warnings
+    with pytest.raises(UsageError, match="a record for orders was discarded") if errors else contextlib.nullcontext():
+        session.remove()
+
+
+def test_a_discarded_row_does_not_replace_the_applications_exception(main):
+    with pytest.raises(KeyError), Session(main) as session:
+        publish(session, "orders", "1")
+        raise KeyError
+
+
+def test_a_discarded_row_raises_in_an_except_block(main):
+    try:
+        raise KeyError
+    except KeyError:
+        with pytest.raises(UsageError, match="was discarded"), Session(main) as session:
+            publish(session, "orders", "1")
 
 
 def test_a_session_in_its_connections_transaction_may_close_first(main, caplog):

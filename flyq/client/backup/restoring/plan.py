@@ -24,7 +24,7 @@ from flyq.model.queues.share_state import restored_state
 from flyq.model.remote_log import cluster_prefix
 from flyq.model.security import ResourceKind
 from flyq.model.standby import standby_marker
-from flyq.model.topic_config import FOREVER, FROZEN, broker_defaults, effective_values, parse_topic_config
+from flyq.model.topic_config import FOREVER, FROZEN, TopicConfig, broker_defaults, effective_values, parse_topic_config
 from flyq.registry.restoring import RestoredSchema
 
 _DEFAULT_REPLICATION_FACTOR = 3
@@ -39,7 +39,8 @@ class RestoreOptions(NamedTuple):
     records, and leaves the topics closed. `include_revoked` also restores what `AccessPlan` would withhold.
     `offset_gap` offsets stay unused after the records of each partition. `from_store` says that the manifest stands
     for a remote store. `allow_open_access` accepts a cluster that enforces no ACLs, although the original did.
-    `keeps_schemas` leaves `_schemas` out of a restore of all topics.
+    `keeps_schemas` leaves `_schemas` out of a restore of all topics. `allow_expired` accepts that retention deletes
+    restored records.
     """
 
     topics: Sequence[str] | None = None
@@ -54,6 +55,7 @@ class RestoreOptions(NamedTuple):
     allow_open_access: bool = False
     from_store: bool = False
     keeps_schemas: bool = False
+    allow_expired: bool = False
 
     def check(self) -> None:
         """Raise `UsageError` if the options contradict each other, or one is out of range."""
@@ -142,6 +144,7 @@ class RestorePlan:
         self.schemas: list[RestoredSchema] = []
         """What the cluster's registry lacks for the restored records."""
         self._check_renames(selected)
+        self._expiring: list[str] = []
         self.topics = [self._topic(topic) for topic in self._source.topics if topic.name in selected]
         self.pending = [topic for topic in self.topics if not topic.complete]
         names = {topic.new.name for topic in self.topics}
@@ -159,6 +162,7 @@ class RestorePlan:
             self._add_access(principal, is_original=is_original)
         self._warn_of_renamed_access()
         self._check_open_access()
+        self._check_retention()
         if self.is_failover and (count := sum(topic.standby for topic in affected)):
             self.warnings.append(
                 f"this restore ends the standby for {count} topic(s), which cannot follow backups afterwards; to keep "
@@ -170,6 +174,15 @@ class RestorePlan:
             raise UsageError(
                 "the original cluster enforced ACLs, but this one does not, so anyone could access the restored "
                 "topics; nothing was restored; secure this cluster, or pass --allow-open-access"
+            )
+
+    def _check_retention(self) -> None:
+        if self._expiring and not (self.standby or self._options.allow_expired):
+            first, *others = self._expiring
+            named = f"{first} (like {len(others)} more)" if others else first
+            raise UsageError(
+                f"topic {named} has records older than retention.ms, which would be deleted soon after the restore; "
+                "nothing was restored; pass -c retention.ms=-1 to keep them, or --allow-expired"
             )
 
     def _add_access(self, principal: str, *, is_original: bool) -> None:
@@ -310,17 +323,21 @@ class RestorePlan:
                 f"topic {name}: the replication factor changes from {topic.replication_factor} to {factor}, "
                 f"with an effective min.insync.replicas of {min_insync}"
             )
-        expires = config.deletes and config.retention_ms != FOREVER and config.retention_strategy != "none"
-        if expires and any(p.files[0].timestamp < config.retention_cutoff(self.now_ms) for p in partitions if p.files):
-            self.warnings.append(
-                f"topic {name} has records older than retention.ms, which can be deleted right after the "
-                "restore; to keep them, restore with -c retention.ms=-1"
-            )
+        if existing is None and self._has_expired_records(name, config, partitions):
+            self._expiring.append(name)
         new = NewTopic(name, topic.partitions, factor, configs)
         complete = existing is not None and not existing.incomplete
         return self._with_closed_topic(
             TopicPlan(topic.topic_id, new, min_insync, partitions, complete, marker), topic.name
         )
+
+    def _has_expired_records(self, name: str, config: TopicConfig, partitions: list[PartitionBackup]) -> bool:
+        times = [partition.files[0].timestamp for partition in partitions if partition.files]
+        if not (times and config.deletes and config.retention_ms != FOREVER and config.retention_strategy != "none"):
+            return False
+        # A failover continues the primary's retention, unless that would leave nothing.
+        is_failover = name in self._existing and self._existing[name].standby
+        return (self.created_ms if is_failover else min(times)) < config.retention_cutoff(self.now_ms)
 
     def _standby_marker(self, original: str) -> str:
         return standby_marker(self._manifest.series.get(original, ""), self._manifest.sequence)

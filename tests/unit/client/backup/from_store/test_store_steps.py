@@ -60,7 +60,7 @@ class Site(Reporter):
         return not self.is_preview
 
     def open(self, options=None, **store):
-        options = options or RestoreOptions()
+        options = (options or RestoreOptions())._replace(allow_expired=True)  # the records are from 1970
         directory = BackupDirectory(self.storage)
         request = store_request((), options, StoreOptions(**store), names_backup=False)
         return open_restore(directory, lambda: Choice(directory.read_manifest(), options, []), request, self)
@@ -339,12 +339,16 @@ async def test_admin_restores_the_named_topics_unless_it_names_a_backup(site):
     site.store.describe("c/2/0-bb", name="other")
     site.store.add(0, 1, "c/2/0-bb")
     location = str(site.store.root)
-    options = RestoreOptions(["t"])
+    options = RestoreOptions(["t"], allow_expired=True)
+    with pytest.raises(UsageError, match="older than retention"):
+        await operations.restore(site.cluster, location, None, RestoreOptions(["t"]), StoreOptions())
     with pytest.raises(CorruptState, match="not a backup"):
         await operations.restore(site.cluster, location, "a" * 16, options, StoreOptions())
     await operations.restore(site.cluster, location, None, options, StoreOptions())
     assert site.cluster.open_topics() == ["t"]
-    await operations.restore(site.cluster, location, None, RestoreOptions(rename={"t": "copy"}), StoreOptions())
+    await operations.restore(
+        site.cluster, location, None, RestoreOptions(rename={"t": "copy"}, allow_expired=True), StoreOptions()
+    )
     assert sorted(site.cluster.open_topics()) == ["copy", "other", "t"]
 
 

@@ -7,9 +7,10 @@ from msgspec.structs import replace
 
 from flyq.client.backup.manifest import DataFile, Manifest, PartitionBackup
 from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
-from flyq.client.backup.standby import LogBounds
+from flyq.client.backup.standby import LogBounds, series_prefix
 from flyq.model.errors import TopicExists, UsageError
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
+from flyq.model.standby import standby_marker
 
 BACKUP_ID = "a" * 16
 NOW_MS = 10**12
@@ -105,15 +106,37 @@ def test_the_replication_factor(factor, old_brokers, expected, is_reported):
         ({"retention.strategy": "none"}, 0, False),
     ],
 )
-def test_records_that_retention_would_delete_are_reported(configs, timestamp, expected):
-    assert warns(planned(configs=configs, timestamp=timestamp), "older than retention.ms") == expected
+def test_records_that_retention_would_delete_are_refused(configs, timestamp, expected):
+    with refusing_expired_records(expected):
+        planned(configs=configs, timestamp=timestamp)
 
 
 @pytest.mark.parametrize(("timestamps", "expected"), [([NOW_MS, 0], True), ([], False)])
-def test_one_partition_with_old_records_is_enough_for_the_warning(timestamps, expected):
+def test_one_partition_with_old_records_is_enough_for_the_refusal(timestamps, expected):
     files = [DataFile("1-0-0-0000000000000000.batches", 0, 1, timestamp) for timestamp in timestamps]
     partitions = [PartitionBackup(0, []), *(PartitionBackup(0, [file]) for file in files)]
     source = ClusterMetadata("source", brokers=1, topics=[replace(SAVED, partitions=len(partitions))])
     manifest = Manifest(BACKUP_ID, 0, source, {"t": partitions})
-    plan = RestorePlan(manifest, ClusterMetadata("target", brokers=1), RestoreOptions(), "", NOW_MS)
-    assert warns(plan, "older than retention.ms") == expected
+    target = ClusterMetadata("target", brokers=1)
+    with refusing_expired_records(expected):
+        RestorePlan(manifest, target, RestoreOptions(), "", NOW_MS)
+    for options in ({"allow_expired": True}, {"configs": {"retention.ms": "-1"}}, {"standby": True}):
+        assert RestorePlan(manifest, target, RestoreOptions(**options), "", NOW_MS).pending
+
+
+@pytest.mark.parametrize(("created_ms", "expected"), [(NOW_MS, False), (0, True)])
+def test_a_failover_is_refused_only_if_the_whole_backup_has_expired(created_ms, expected):
+    partitions = [PartitionBackup(0, [DataFile("1-0-0-0000000000000000.batches", 0, 1, 0)])]
+    manifest = Manifest(BACKUP_ID, created_ms, ClusterMetadata("source", brokers=1, topics=[SAVED]), {"t": partitions})
+    manifest.series["t"] = series_prefix("source") + "1"
+    marker = standby_marker(manifest.series["t"], manifest.sequence)
+    standby = replace(EXISTING, restored_from=marker, incomplete=True, standby=True)
+    target = ClusterMetadata("target", brokers=1, topics=[standby])
+    with refusing_expired_records(expected):
+        assert RestorePlan(
+            manifest, target, RestoreOptions(), "", NOW_MS, closed_logs={"t": [LogBounds(0, 0)]}
+        ).is_failover
+
+
+def refusing_expired_records(expected):
+    return pytest.raises(UsageError, match="older than retention") if expected else nullcontext()
