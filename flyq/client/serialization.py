@@ -245,6 +245,7 @@ class RecordDeserializer:
         self.schema_readers: dict[str, SchemaReader] = {}
         self._key = self._function("key", key, access)
         self._value = self._function("value", value, access)
+        self._key_reader, self._value_reader = self.schema_readers.get("key"), self.schema_readers.get("value")
         # The types of the latest results, which were not awaitable.
         self._key_type: type = type(None)
         self._value_type: type = type(None)
@@ -254,8 +255,8 @@ class RecordDeserializer:
             return _resolve_function(f"{field}_deserializer", codec, "decode")
         from flyq.client.schemas.binding import SchemaReader
 
-        reader = self.schema_readers[field] = SchemaReader(codec, access)
-        return reader.decode
+        self.schema_readers[field] = SchemaReader(codec, field, access)
+        return None
 
     @classmethod
     def of(
@@ -276,9 +277,13 @@ class RecordDeserializer:
         try:
             if key is not None and self._key is not None:
                 key = self._key(key)
+            elif key is not None and self._key_reader is not None:
+                key = self._key_reader.decode(raw.topic, key)
             field = "value"
             if value is not None and self._value is not None:
                 value = self._value(value)
+            elif value is not None and self._value_reader is not None:
+                value = self._value_reader.decode(raw.topic, value)
         except Exception as cause:
             error = UndecodableRecord(
                 f"cannot decode the {field} at topic {raw.topic}, partition {raw.partition}, offset {raw.offset}: "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable
 from copy import deepcopy
 from typing import Any
@@ -11,14 +12,18 @@ import msgspec
 from flyq.client.deferred import Deferred
 from flyq.client.schemas.cache import MAX_CACHED, SchemaCache, parse_response
 from flyq.client.schemas.registry import Registry, subject_path
+from flyq.client.schemas.topic_types import registered_types
 from flyq.codecs import SchemaCodec
-from flyq.model.errors import FlyqError, NotRegistered, RegistryUnavailable, SchemaMismatch, UsageError
+from flyq.model.errors import FlyqError, NotRegistered, RegistryRefused, RegistryUnavailable, SchemaMismatch, UsageError
 from flyq.schema import framing
 from flyq.schema.codec import OwnSchema
 from flyq.schema.definition import Definition, SchemaType
 from flyq.schema.derive import all_imports, descriptor_text, own_imports
 from flyq.schema.framing import PREFIX_SIZE
+from flyq.schema.model_classes import has_name
 from flyq.schema.models import Decode, Encode
+from flyq.schema.record_types import Names, is_readable
+from flyq.schema.unions import other_type
 
 Access = Callable[[], SchemaCache] | None
 
@@ -41,29 +46,63 @@ def _cache_finder(codec: SchemaCodec[Any], access: Access) -> Callable[[], Schem
     return access
 
 
+@dataclasses.dataclass(slots=True)
+class _Topic:
+    """What a reader has met in a topic. Threads may share it, so `types` is replaced instead of changed."""
+
+    decoders: dict[bytes, Decode] = dataclasses.field(default_factory=dict)
+    types: frozenset[Names] = frozenset()
+
+
 class SchemaReader:
-    def __init__(self, codec: SchemaCodec[Any], access: Access) -> None:
-        self._objects = codec._objects
+    """Reads the "key" or "value" of records."""
+
+    def __init__(self, codec: SchemaCodec[Any], field: str, access: Access) -> None:
+        self._objects, self._subject, self._field = codec._objects, codec._subject, field
         self._cache = _cache_finder(codec, access)
         # A model supplies its own defaults, and its class name need not be that of the writer's record.
         own = codec._own
         self._own = own.payloads if isinstance(own, OwnSchema) and not own.is_derived else None
-        self._decoders: dict[bytes, Decode] = {}
+        self._has_avro_definition = (
+            isinstance(own, OwnSchema) and not own.is_derived and own.definition.type is SchemaType.AVRO
+        )
+        self._topics: dict[str, _Topic] = {}
 
-    def decode(self, data: bytes) -> Any:
+    def decode(self, topic: str, data: bytes) -> Any:
         """Never waits. Raises `SchemaUnavailable` if the record is not to blame."""
-        decode = self._decoders.get(data[:PREFIX_SIZE])
+        if (known := self._topics.get(topic)) is None:
+            if len(self._topics) >= MAX_CACHED:
+                self._topics = {}
+            known = self._topics[topic] = _Topic()
+        decode = known.decoders.get(data[:PREFIX_SIZE])
         if decode is not None:
             return decode(data[PREFIX_SIZE:])
         size = framing.prefix_size(data)
         if len(data) < size or (size == PREFIX_SIZE and framing.schema_id(data) is None):
             raise SchemaMismatch("it does not begin with a schema id, so it was written without a schema")
-        if (decode := self._decoders.get(prefix := data[:size])) is None:
+        if (decode := known.decoders.get(prefix := data[:size])) is None:
             kind, payloads = self._cache().get(prefix)
-            if len(self._decoders) >= MAX_CACHED:
-                self._decoders = {}
-            decode = self._decoders[prefix] = self._objects.decoder(kind, payloads, self._own)
+            if payloads.type_names not in known.types or len(known.decoders) >= MAX_CACHED:
+                # With a further type, the model may no longer read the earlier ones.
+                known.types, known.decoders = known.types | {payloads.type_names}, {}
+            self._check_type(topic, prefix, kind, payloads.type_names, known.types)
+            decode = known.decoders[prefix] = self._objects.decoder(kind, payloads, self._own)
         return decode(data[size:])
+
+    def _check_type(self, topic: str, prefix: bytes, kind: SchemaType, written: Names, seen: frozenset[Names]) -> None:
+        model, own_names = self._objects.model, () if self._own is None else self._own.type_names
+        if model is None or not written or has_name(model, written) or written[0] in own_names:
+            return
+        if kind is SchemaType.AVRO and self._has_avro_definition:
+            return  # Avro's own rules compare the names
+        cache, subject = self._cache(), self._subject or f"{topic}-{self._field}"
+        registered = cache.result(
+            (prefix, topic, subject, model),
+            f"the list of types of topic {topic}",
+            lambda: registered_types(cache.registry, subject, topic, model),
+        )
+        if not is_readable(model, kind, written, {*seen, *registered}):
+            raise SchemaMismatch(f"topic {topic} has several types, and {other_type(written[0], model)}")
 
 
 class SchemaWriter:
@@ -136,6 +175,8 @@ class SchemaWriter:
         except FlyqError as error:
             action = "registered" if self._codec._register else "found"
             message = f"the codec's schema cannot be {action} under subject {subject}: {error.message}"
+            if isinstance(error, RegistryRefused) and isinstance(self._own, OwnSchema):
+                message = "; ".join((message, *self._own.notes))
             raise type(error)(message, error.details) from None
         found = parse_response(response, _Registration)
         if not 0 < found.id <= framing.MAX_SCHEMA_ID:

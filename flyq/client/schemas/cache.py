@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Hashable
 from concurrent.futures import Future
 from contextlib import closing
 from dataclasses import dataclass
@@ -34,7 +34,7 @@ from flyq.model.limits import MAX_SCHEMA_IMPORTS
 from flyq.schema.definition import Definition, Reference, SchemaType
 from flyq.schema.framing import PREFIX_SIZE
 from flyq.schema.payloads.base import Payloads
-from flyq.schema.payloads.loading import load
+from flyq.schema.payloads.loading import json_reader, load
 
 T = TypeVar("T")
 
@@ -56,6 +56,7 @@ class Registered(msgspec.Struct, rename={"type": "schemaType"}):
     type: SchemaType = SchemaType.AVRO
     references: list[Reference] | None = None
     id: int = 0
+    subject: str = ""
 
 
 class Schema(NamedTuple):
@@ -65,7 +66,7 @@ class Schema(NamedTuple):
 
 @dataclass(slots=True)
 class _Lookup:
-    future: Future[Schema]
+    future: Future[Any]
     started: float
     pid: int
     expires: float = inf
@@ -82,48 +83,70 @@ class SchemaCache:
     def __init__(self, registry: Registry) -> None:
         self.registry = registry
         self.ids: dict[tuple[str, Definition], int] = {}
-        self._lookups: dict[bytes, _Lookup] = {}
+        self._lookups: dict[Hashable, _Lookup] = {}
         self._warned_at = -inf
 
     def get(self, prefix: bytes) -> Schema:
-        """Return the schema that a record's prefix names, without waiting. Raises `NotRegistered`.
+        """Return the schema that a record's prefix names, without waiting. It may be unable to write.
 
-        Raises `SchemaUnavailable` while a thread is looking it up, and after any other failure.
+        Raises:
+            NotRegistered: The registry does not have it.
+            InvalidSchema: It cannot be parsed, which no waiting changes.
+            SchemaUnavailable: A thread is looking it up, or has failed to.
         """
+        found = self.result(prefix, _name(prefix), lambda: self._fetch(prefix))
+        if isinstance(found, str):
+            raise InvalidSchema(f"{_name(prefix)} cannot be used: {found}")
+        return found
+
+    def result(self, key: Hashable, name: str, fetch: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Return the result of `fetch`, which runs once for a `key`. Raises `NotRegistered` or `SchemaUnavailable`."""
         now = boot_time()
         with _lock.get():
-            lookup = self._lookups.get(prefix)
+            lookup = self._lookups.get(key)
             if lookup is None or now >= lookup.expires or (lookup.pid != getpid() and not lookup.future.done()):
                 if len(self._lookups) >= MAX_CACHED:
                     del self._lookups[next(iter(self._lookups))]
-                lookup = self._lookups[prefix] = _Lookup(in_own_loop(lambda: self._fetch(prefix)), now, getpid())
+                lookup = self._lookups[key] = _Lookup(in_own_loop(fetch), now, getpid())
         if not lookup.future.done():
             seconds = min(max((now - lookup.started) / 4, _MIN_POLL_SECONDS), _MAX_POLL_SECONDS)
-            raise SchemaUnavailable(f"{_name(prefix)} is being fetched", seconds, None)
+            raise SchemaUnavailable(f"{name} is being fetched", seconds, None)
         if (error := lookup.future.exception()) is None:
-            return lookup.future.result()
+            found: T = lookup.future.result()
+            return found
         seconds = _REFUSED_LOGIN_SECONDS if isinstance(error, AuthenticationFailed) else _FAILURE_SECONDS
         lookup.expires = min(lookup.expires, now + seconds)
         if isinstance(error, NotRegistered):
-            raise NotRegistered(f"the registry has no {_name(prefix)}", error.details)
-        message = f"{_name(prefix)} cannot be fetched: {error}"
+            raise NotRegistered(f"the registry has no {name}", error.details)
+        message = f"{name} cannot be fetched: {error}"
         if isinstance(error, RegistryUnavailable) and now - self._warned_at >= _WARNING_SECONDS:
             self._warned_at = now
             log.warning("%s", message)
         raise SchemaUnavailable(message, _FAILURE_SECONDS, error)
 
-    async def _fetch(self, prefix: bytes) -> Schema:
-        definition = await self.definition(prefix, retry=False)  # readers retry by themselves, within their own limits
-        return Schema(definition.type, load(definition))
+    async def _fetch(self, prefix: bytes) -> Schema | str:
+        """Return the schema, or why it cannot be parsed. Readers retry by themselves, within their own limits."""
+        found = await self._registered(prefix, retry=False)
+        if found.type is SchemaType.JSON:
+            return Schema(found.type, json_reader(found.schema))
+        definition = await self._definition(found, retry=False)
+        try:
+            return Schema(found.type, load(definition))
+        except InvalidSchema as error:
+            return error.message
+        except RecursionError:
+            return "its types are nested too deeply"
 
-    async def definition(self, prefix: bytes, *, retry: bool = True) -> Definition:
+    async def definition(self, prefix: bytes) -> Definition:
         """Fetch the schema that a record's prefix names. Raises the errors of `Registry.request`."""
+        return await self._definition(await self._registered(prefix, retry=True), retry=True)
+
+    async def _registered(self, prefix: bytes, *, retry: bool) -> Registered:
         if len(prefix) == PREFIX_SIZE:
             path = f"/schemas/ids/{int.from_bytes(prefix)}"
         else:
             path = f"/schemas/guids/{UUID(bytes=prefix[1:])}"
-        found = parse_response(await self.registry.request("GET", path, retry=retry), Registered)
-        return await self._definition(found, retry=retry)
+        return parse_response(await self.registry.request("GET", path, retry=retry), Registered)
 
     async def latest(self, subject: str) -> tuple[int, Schema]:
         """Return the id and schema of a subject's latest version. Raises the errors of `Registry.request`."""

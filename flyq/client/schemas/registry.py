@@ -17,7 +17,7 @@ import msgspec
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.decoder_outages import NO_REGISTRY
 from flyq.client.schemas.native_requests import native_request
-from flyq.model.errors import FlyqError, RegistryUnavailable, UnknownApi, UnsupportedVersion, may_be_written
+from flyq.model.errors import FlyqError, RegistryUnavailable, UnknownApi, UnsupportedVersion, UsageError, may_be_written
 from flyq.model.messages.registry import SchemasResponse
 from flyq.protocol.apis import ALTER_SCHEMAS
 from flyq.schema.formats.protobuf_maps import as_legacy
@@ -136,8 +136,10 @@ async def _ask_brokers(cluster: Cluster, method: str, path: str, body: Any, para
         except (UnknownApi, UnsupportedVersion):
             failures[name] = RegistryUnavailable("its release has no schema registry", {NO_REGISTRY: True})
         except FlyqError as error:
+            # A broker of 0.12.0 that lacks the extra says so in this way, which is no fault of the request.
+            may_pass = error.retriable or (isinstance(error, UsageError) and error.message.startswith("on the broker"))
             # A repeated deletion would fail because the first one succeeded.
-            if api is ALTER_SCHEMAS if may_be_written(error) else not error.retriable:
+            if api is ALTER_SCHEMAS if may_be_written(error) else not may_pass:
                 raise
             failures[name] = error
             if not name:

@@ -27,6 +27,9 @@ class Payloads(ABC):
     `SchemaMismatch`, and need time and memory in proportion to their input.
     """
 
+    type_names: tuple[str, ...] = ()
+    """The name and aliases of the type that all payloads have, if the loader knows one."""
+
     @abstractmethod
     def decode(self, payload: bytes) -> Any: ...
 
