@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from flyq.records.codec_checks import parts_of
 from flyq.schema.values import name_key
 
 
@@ -19,14 +18,6 @@ def is_message_class(model: Any) -> bool:
 
 def is_pydantic_class(model: Any) -> bool:
     return isinstance(model, type) and hasattr(model, "__pydantic_validator__")
-
-
-def is_model(value: Any) -> bool:
-    return (
-        isinstance(value, msgspec.Struct)
-        or hasattr(value, "__pydantic_fields_set__")
-        or (hasattr(value, "__dataclass_fields__"))
-    )
 
 
 def aliases_of(kind: type) -> list[str]:
@@ -48,17 +39,21 @@ def _has_name(kind: type, names: tuple[str, ...]) -> bool:
     return not set(map(name_key, class_names(kind))).isdisjoint(map(name_key, names))
 
 
+def _attributes(kind: type) -> dict[str, str] | None:
+    """Return the attribute for each name that a record may give a field, or None if the class is no model."""
+    if issubclass(kind, msgspec.Struct):
+        return dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
+    if (declared := getattr(kind, "__pydantic_fields__", getattr(kind, "__dataclass_fields__", None))) is None:
+        return None
+    found = {name: name for name in declared}
+    for use in ("validation_alias", "serialization_alias"):
+        found |= {alias: name for name, field in declared.items() if type(alias := getattr(field, use, None)) is str}
+    return found
+
+
+attributes: Callable[[type], dict[str, str] | None] = lru_cache(maxsize=1024)(_attributes)
 class_names: Callable[[type], tuple[str, ...]] = lru_cache(maxsize=1024)(_class_names)
 has_name: Callable[[type, tuple[str, ...]], bool] = lru_cache(maxsize=4096)(_has_name)
-
-
-def written_fields(value: Any) -> Mapping[Any, Any]:
-    """Return the fields of a model's instance, by the names that they have in a record."""
-    if isinstance(value, msgspec.Struct):
-        return dict(zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True))
-    declared = getattr(type(value), "__pydantic_fields__", {})
-    parts = parts_of(value) or {}
-    return {getattr(declared.get(name), "serialization_alias", None) or name: part for name, part in parts.items()}
 
 
 def core_nodes(schema: Any) -> Iterator[Mapping[str, Any]]:
@@ -113,29 +108,3 @@ def rival_classes(core_schema: Any) -> set[type]:
         if node["type"] == "union" and len(classes := set(map(class_of, node["choices"])) - {None}) > 1:
             rivals |= classes
     return rivals
-
-
-def integer_fields(model: Any) -> frozenset[str]:
-    """Return the names of the fields that hold integers and no time, in each class of the model that has them."""
-    fields: list[tuple[str, set[str]]] = []
-    if is_pydantic_class(model):
-        from pydantic import TypeAdapter
-
-        for node in core_nodes(TypeAdapter(model).core_schema):
-            declared = node.get("fields", {})
-            for name, field in (
-                declared.items() if isinstance(declared, Mapping) else [(f["name"], f) for f in declared]
-            ):
-                fields.append((field.get("serialization_alias") or name, {each["type"] for each in core_nodes(field)}))
-    else:
-        nodes = (node for node in msgspec_nodes(model) if isinstance(node, inspect.Field))
-        fields += [(node.encode_name, _msgspec_scalars(node.type)) for node in nodes]
-    with_times = {name for name, kinds in fields if kinds & {"datetime", "date", "time", "any"}}
-    return frozenset(name for name, kinds in fields if "int" in kinds) - with_times
-
-
-def _msgspec_scalars(node: Any) -> set[str]:
-    inner = getattr(node, "types", None) or [
-        getattr(node, name) for name in ("type", "item_type", "value_type") if hasattr(node, name)
-    ]
-    return {type(node).__name__.removesuffix("Type").lower()}.union(*map(_msgspec_scalars, inner))

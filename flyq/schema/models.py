@@ -17,15 +17,9 @@ from flyq.records.dropped_fields import DroppedFields
 from flyq.records.scalars import plain_scalar
 from flyq.schema import json_text, unions
 from flyq.schema.definition import SchemaType
-from flyq.schema.model_classes import (
-    class_names,
-    core_nodes,
-    has_name,
-    integer_fields,
-    is_pydantic_class,
-    rival_classes,
-)
-from flyq.schema.values import Form, Mismatch, name_key
+from flyq.schema.model_classes import core_nodes, has_name, is_pydantic_class, rival_classes
+from flyq.schema.model_hints import hints_for
+from flyq.schema.values import Form, Mismatch
 
 Decode = Callable[[bytes], Any]
 Encode = Callable[[Any], bytes]
@@ -115,10 +109,11 @@ class Models(Plain):
             return self._from_exact_json if "decimal" in self._core_types else self._from_json
         if kind is SchemaType.PROTOBUF:
             return self._protobuf_decoder(payloads)
-        rivals = frozenset(name_key(name) for each in self._rivals for name in class_names(each))
-        reading = payloads.reading(Form.MODEL, rivals, integer_fields(self.model))
-        decode = payloads.decoder(reading, _reader(payloads, own))
-        validate = self._validate_names if reading.has_names else self._validate
+        reading, reader = payloads.reading(Form.MODEL, hints_for(self.model, self._rivals)), _reader(payloads, own)
+        decode, validate = payloads.decoder(reading, reader), self._validate
+        if reading.has_names:
+            fields = reading.fields_with_names() | (set() if reader is None else reader.types.renamed_fields())
+            validate = partial(self._validate_names, unions.NameCheck(self._rivals, fields).check)
         return lambda payload: validate(decode(payload))
 
     def _from_exact_json(self, payload: bytes) -> Any:
@@ -127,14 +122,14 @@ class Models(Plain):
             msgspec.json.encode(json_text.decode(payload)) if _LONG_NUMBER.search(payload) else payload
         )
 
-    def _validate_names(self, data: Any) -> Any:
+    def _validate_names(self, check: Callable[[Any, Any], None], data: Any) -> Any:
         value = self._validate(data)
         try:
-            unions.check_names(data, value, self._rivals)
+            check(data, value)
         except Mismatch:
             # Only now, because a model's own validators expect plain data.
             value = self._validate(unions.with_instances(data, self._rivals))
-            unions.check_names(data, value, self._rivals)
+            check(data, value)
         return value
 
     def _own_messages(self, payloads: Any) -> list[str]:

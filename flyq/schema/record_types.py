@@ -5,6 +5,7 @@ A topic's single type is read by a model of any name. Where there are several, t
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 
@@ -17,9 +18,13 @@ from flyq.schema.values import name_key
 Names = tuple[str, ...]
 """A type's name and aliases. Empty if it has none."""
 
+_MESSAGE = re.compile(r"(?:^|[;}])[ \t]*message[ \t]+(\w+)", re.MULTILINE)
+
 
 def type_names(kind: SchemaType, text: str) -> Names:
-    """Return the names of an Avro schema's record, or a JSON Schema's title. A Protobuf payload names its own type."""
+    """Return the names of an Avro schema's record, a JSON Schema's title, or a Protobuf file's first message."""
+    if kind is SchemaType.PROTOBUF:
+        return () if (first := _MESSAGE.search(text)) is None else (first[1],)
     with suppress(ValueError, RecursionError):
         match kind, msgspec.json.decode(text):
             case SchemaType.AVRO, {"type": "record" | "error", "name": str(name), **others}:
@@ -49,6 +54,8 @@ def is_readable(model: type, kind: SchemaType, written: Names, topic_types: Coll
         others = [names for names in others if names not in linked]
     if has_name(model, tuple(keys)):
         return True
-    if kind is SchemaType.JSON:  # a title may change freely, so only the model's own shows another type
+    if (
+        kind is not SchemaType.AVRO
+    ):  # a compatible version may change the name, so only the model's own shows another type
         return not any(has_name(model, names) for names in others)
     return not others

@@ -8,7 +8,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from flyq.records.codec_checks import parts_of
-from flyq.schema.model_classes import class_names, has_name, is_model, written_fields
+from flyq.schema.model_classes import attributes, class_names, has_name
 from flyq.schema.values import Mismatch, NamedDict, NamedText, named_dict, within
 
 if TYPE_CHECKING:
@@ -24,8 +24,10 @@ def has_choices(types: AvroTypes) -> bool:
 
 def name_parts(value: Any, data: Any) -> Any:
     """Return `data`, the plain form of `value`, in which records, maps and symbols have the names of their classes."""
-    if getattr(value, "__pydantic_root_model__", False):
-        value = value.root
+    if type(data) is type(value) and type(data) not in _CONTAINERS:
+        return data
+    if getattr(type(value), "__pydantic_root_model__", False):
+        return name_parts(value.root, data)
     if isinstance(data, list | tuple):
         items = _same_length(value if isinstance(value, list | tuple) else (), data)
         return list(map(name_parts, items, data))
@@ -33,9 +35,8 @@ def name_parts(value: Any, data: Any) -> Any:
         text = NamedText(data)
         text.names = class_names(type(value))
         return text
-    if isinstance(data, dict) and is_model(value):
-        fields = written_fields(value)
-        parts = {name: name_parts(fields.get(name), part) for name, part in data.items()}
+    if isinstance(data, dict) and (fields := attributes(type(value))) is not None:
+        parts = {name: name_parts(getattr(value, fields.get(name, ""), None), part) for name, part in data.items()}
         return named_dict(parts, class_names(type(value)))
     if isinstance(data, dict) and isinstance(value, Mapping):
         parts = dict(zip(data, map(name_parts, _same_length(value.values(), data), data.values()), strict=True))
@@ -48,35 +49,47 @@ def _same_length(items: Any, data: Any) -> Any:
     return items if len(items) == len(data) else [None] * len(data)
 
 
-def check_names(data: Any, value: Any, rivals: Collection[type]) -> None:
-    """Raise `Mismatch` if a record of `data` has become a class of another name, where there was a choice."""
-    if getattr(value, "__pydantic_root_model__", False):
-        value = value.root
-    pairs: Any = ()
-    if isinstance(data, dict) and is_model(value):
-        if isinstance(data, NamedDict) and (data.is_choice or type(value) in rivals):
-            _check_name(data, type(value))
-        fields = {**(parts_of(value) or {}), **written_fields(value)}
-        pairs = ((name, part, fields.get(name)) for name, part in data.items())
-    elif isinstance(data, dict) and isinstance(value, Mapping):
-        pairs = zip(data, data.values(), value.values(), strict=False)
-    elif isinstance(data, list) and isinstance(value, set | frozenset):
-        for part in data:  # a set has no order, so any element of the right class will do
-            if isinstance(part, NamedDict) and not any(has_name(type(item), part.names) for item in value):
-                check_names(part, next(iter(value), None), rivals)
-    elif isinstance(data, list) and isinstance(value, Collection):
-        pairs = zip(range(len(data)), data, value, strict=False)
-    for name, part, item in pairs:
-        if isinstance(part, dict | list):
-            try:
-                check_names(part, item, rivals)
-            except Mismatch as error:
-                raise within(name, error) from None
+class NameCheck:
+    """Raises `Mismatch` if a record has become a class of another name, where there was a choice.
+
+    Args:
+        rivals: The classes between which the model chooses.
+        fields: The names of the fields that may contain a `NamedDict`.
+    """
+
+    def __init__(self, rivals: Collection[type], fields: Collection[str]) -> None:
+        self._rivals, self._fields = rivals, fields
+
+    def check(self, data: Any, value: Any) -> None:
+        kind = type(value)
+        if not isinstance(data, dict) or (fields := attributes(kind)) is None or _is_root(kind, fields):
+            self._check_items(data, value)
+            return
+        if type(data) is NamedDict and (data.is_choice or kind in self._rivals) and not has_name(kind, data.names):
+            raise Mismatch(other_type(data.names[0], kind))
+        for name in data:
+            if name in self._fields and name in fields:
+                try:
+                    self.check(data[name], getattr(value, fields[name], None))
+                except Mismatch as error:
+                    raise within(name, error) from None
+
+    def _check_items(self, data: Any, value: Any) -> None:
+        if getattr(type(value), "__pydantic_root_model__", False):
+            self.check(data, value.root)
+        elif isinstance(data, list) and isinstance(value, set | frozenset):
+            for part in data:  # a set has no order, so any element of the right class will do
+                if isinstance(part, NamedDict) and not any(has_name(type(item), part.names) for item in value):
+                    self.check(part, next(iter(value), None))
+        elif isinstance(data, list) and isinstance(value, Collection):
+            for part, item in zip(data, value, strict=False):
+                self.check(part, item)
+        elif isinstance(data, dict) and isinstance(value, Mapping):
+            self._check_items(list(data.values()), list(value.values()))
 
 
-def _check_name(data: NamedDict, kind: type) -> None:
-    if not has_name(kind, data.names):
-        raise Mismatch(other_type(data.names[0], kind))
+def _is_root(kind: type, fields: Collection[str]) -> bool:
+    return "root" in fields and getattr(kind, "__pydantic_root_model__", False)
 
 
 def other_type(name: str, kind: type) -> str:
@@ -114,7 +127,7 @@ def check_classes(value: Any, decoded: Any, has_untyped_fields: bool, path: str 
 def _is_other_type(value: Any, decoded: Any, has_untyped_fields: bool) -> bool:
     if type(value) is type(decoded):
         return False
-    if is_model(decoded) or isinstance(decoded, date):
+    if attributes(type(decoded)) is not None or isinstance(decoded, date):
         return not isinstance(value, type(decoded))
     if isinstance(value, _CONTAINERS) and isinstance(decoded, _CONTAINERS):
         return False

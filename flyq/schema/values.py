@@ -8,7 +8,7 @@ import re
 import struct
 from base64 import b64decode, b64encode
 from decimal import Decimal
-from enum import Enum
+from enum import StrEnum
 from numbers import Real
 from typing import Any
 
@@ -18,7 +18,7 @@ _FLOAT = struct.Struct("<f")
 _URL_SAFE = str.maketrans("-_", "+/")
 
 
-class Form(Enum):
+class Form(StrEnum):
     """How data holds the types that JSON lacks, such as bytes and times."""
 
     PYTHON = "python"

@@ -85,16 +85,19 @@ class SchemaReader:
             if payloads.type_names not in known.types or len(known.decoders) >= MAX_CACHED:
                 # With a further type, the model may no longer read the earlier ones.
                 known.types, known.decoders = known.types | {payloads.type_names}, {}
-            self._check_type(topic, prefix, kind, payloads.type_names, known.types)
+            self._check_type(topic, prefix, kind, payloads, known.types)
             decode = known.decoders[prefix] = self._objects.decoder(kind, payloads, self._own)
         return decode(data[size:])
 
-    def _check_type(self, topic: str, prefix: bytes, kind: SchemaType, written: Names, seen: frozenset[Names]) -> None:
+    def _check_type(self, topic: str, prefix: bytes, kind: SchemaType, payloads: Any, seen: frozenset[Names]) -> None:
         model, own_names = self._objects.model, () if self._own is None else self._own.type_names
+        written = payloads.type_names
         if model is None or not written or has_name(model, written) or written[0] in own_names:
             return
         if kind is SchemaType.AVRO and self._has_avro_definition:
             return  # Avro's own rules compare the names
+        if kind is SchemaType.PROTOBUF and has_name(model, tuple(payloads.message_names)):
+            return  # each payload names its message
         cache, subject = self._cache(), self._subject or f"{topic}-{self._field}"
         registered = cache.result(
             (prefix, topic, subject, model),

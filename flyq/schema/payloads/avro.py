@@ -9,9 +9,10 @@ from typing import Any
 
 from fastavro import schemaless_reader, schemaless_writer
 
+from flyq.schema.model_hints import ModelHints
 from flyq.schema.payloads.avro_checks import Checks
 from flyq.schema.payloads.avro_limits import AvroLimits
-from flyq.schema.payloads.avro_reading import HOLDER_FIELD, ModelHints, Reading, prepared
+from flyq.schema.payloads.avro_reading import HOLDER_FIELD, Reading, needs_holder, prepared
 from flyq.schema.payloads.avro_types import AvroTypes
 from flyq.schema.payloads.base import Payloads, check_text_size
 from flyq.schema.values import Form, Mismatch
@@ -27,7 +28,7 @@ class AvroPayloads(Payloads):
         self.parsed = self.types.root
         self._limits = AvroLimits(self.types)
         root = self.types.resolve(self.parsed)
-        self._is_held, self._is_bytes = root["type"] != "record", root["type"] == "bytes"
+        self._is_bytes = root["type"] == "bytes"
         self._decoder_for = cache(lambda form: self.decoder(self.reading(form)))
         self._encoder_for = cache(self._encoder)
 
@@ -38,14 +39,12 @@ class AvroPayloads(Payloads):
         """In a union, a pair is a branch's name and its value."""
         return self.encoder(Form.PYTHON)(value)
 
-    def reading(
-        self, form: Form, rivals: frozenset[str] = frozenset(), integers: frozenset[str] = frozenset()
-    ) -> Reading:
-        return Reading(self.types, form, ModelHints(rivals, integers))
+    def reading(self, form: Form, hints: ModelHints | None = None) -> Reading:
+        return Reading(self.types, form, hints)
 
     def decoder(self, reading: Reading, reader: AvroPayloads | None = None) -> Callable[[bytes], Any]:
         """`reader` has the schema whose defaults, aliases and promotions apply."""
-        is_held = self._is_held or (reader is not None and reader._is_held)
+        is_held = needs_holder(reading.root) or (reader is not None and needs_holder(reader.parsed))
         schema, max_size, is_bytes = reading.schema(is_held=is_held), self._limits.max_size, self._is_bytes
         wanted = None if reader is None else prepared(reader.parsed, reader.types.named, is_held=is_held)
 
@@ -70,8 +69,8 @@ class AvroPayloads(Payloads):
         if self._is_bytes:
             return check
         thorough = cache(lambda: Checks(self.types, form, is_thorough=True).of(self.parsed))
-        is_held, limits = self._is_held, self._limits
-        schema = Reading(self.types, None).schema(is_held=is_held)
+        plain, limits = Reading(self.types, None), self._limits
+        schema = plain.schema(is_held=(is_held := needs_holder(plain.root)))
 
         def encode(value: Any) -> bytes:
             stream = BytesIO()
@@ -96,11 +95,12 @@ class AvroPayloads(Payloads):
 
     def _to_json(self, payload: bytes, form: Form) -> Any:
         document = self._decoder_for(form)(payload)
-        check_text_size(document, payload, self._limits.most_name_characters(len(payload)))
+        if len(payload) > self._limits.max_size_of_short_text:
+            check_text_size(document, payload)
         return document
 
     def _from_json(self, document: Any) -> bytes:
-        return self.encoder(Form.JSON)(document)
+        return self._encoder_for(Form.JSON)(document)
 
 
 def _with_length(data: bytes) -> bytes:

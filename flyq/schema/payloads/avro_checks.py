@@ -6,8 +6,9 @@ fastavro alone would write 1.5 as 1, None as false, and a string as an array of 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from numbers import Integral
+from operator import countOf
 from typing import Any
 
 import msgspec
@@ -18,7 +19,7 @@ from flyq.schema.payloads.avro_types import RECORDS, AvroTypes, branch_name
 from flyq.schema.payloads.avro_unions import Check, Union
 from flyq.schema.values import BAD_VALUE, Form, Mismatch, expected, from_base64, to_float, within
 
-_WRITTEN_AS_THEY_ARE = {"boolean": bool, "int": int, "long": int, "double": float, "string": str}
+_WRITTEN_AS_THEY_ARE = {"boolean": bool, "int": int, "long": int, "double": float, "string": str, "enum": str}
 """fastavro writes such a value unchanged, or raises an error."""
 _NULL = ("null", None)
 
@@ -54,7 +55,7 @@ class Checks:
             case "array":
                 return partial(_array, self._trusted(schema["items"]), self.of(schema["items"]))
             case "map":
-                return partial(_map, _model_text if self._form is Form.MODEL else _text, self.of(schema["values"]))
+                return partial(_map, self.of("string"), self._trusted(schema["values"]), self.of(schema["values"]))
         if (logical := logical_type(schema)) is not None:
             return partial(_parsed, logical) if logical.takes_text(self._form) else logical.dump
         return _scalar(schema, self._form)
@@ -69,11 +70,17 @@ class Checks:
 
     def _trusted(self, schema: Any) -> type | None:
         schema = self._types.resolve(schema)
-        return None if self._is_thorough or logical_type(schema) else _WRITTEN_AS_THEY_ARE.get(schema["type"])
+        if self._is_thorough or logical_type(schema):
+            return None
+        return (
+            bytes
+            if schema["type"] == "bytes" and self._form is not Form.JSON
+            else _WRITTEN_AS_THEY_ARE.get(schema["type"])
+        )
 
     def _record(self, schema: dict[str, Any], fields: list[tuple[str, type | None, Check]]) -> Check:
         declared = {field["name"]: field for field in schema["fields"]}
-        count = len(declared)
+        count, default = len(declared), cache(lambda name: default_data(declared[name], self._types))
 
         def check(value: Any) -> Any:
             if type(value) is not dict or len(value) != count:
@@ -92,19 +99,20 @@ class Checks:
             return data
 
         def check_unusual(value: Any) -> Any:
-            if not isinstance(value, Mapping):
+            if type(value) is not dict and not isinstance(value, Mapping):
                 raise expected("a record", value)
             for name in value:
                 if name not in declared:
                     raise within(name, Mismatch(f"the record {schema['name']} has no such field"))
             data = {}
-            for name, _, check_field in fields:
-                try:
-                    data[name] = (
-                        check_field(value[name]) if name in value else default_data(declared[name], self._types)
-                    )
-                except BAD_VALUE as error:
-                    raise within(name, error) from None
+            try:
+                for name, trusted, check_field in fields:
+                    if name not in value:
+                        data[name] = default(name)
+                    else:
+                        data[name] = item if type(item := value[name]) is trusted else check_field(item)
+            except BAD_VALUE as error:
+                raise within(name, error) from None
             return data
 
         return check
@@ -153,22 +161,25 @@ def _array(trusted: type | None, check: Check, value: Any) -> Any:
         not isinstance(value, Collection) or isinstance(value, str | bytes | bytearray | Mapping)
     ):
         raise expected("an array", value)
+    if trusted is not None and type(value) is list and countOf(map(type, value), trusted) == len(value):
+        return value
     data: list[Any] = []
     try:
-        for item in value:
-            data.append(item if type(item) is trusted else check(item))  # noqa: PERF401 (the error needs the position)
+        data.extend(map(check, value))  # keeps the items before an error, which gives its position
     except BAD_VALUE as error:
         raise within(len(data), error) from None
     return data
 
 
-def _map(check_key: Check, check: Check, value: Any) -> Any:
+def _map(check_key: Check, trusted: type | None, check: Check, value: Any) -> Any:
     if type(value) is not dict and not isinstance(value, Mapping):
         raise expected("a map", value)
     data = {}
     try:
         for key, item in value.items():
-            data[key if type(key) is str and key.isascii() else check_key(key)] = check(item)
+            data[key if type(key) is str and key.isascii() else check_key(key)] = (
+                item if type(item) is trusted else check(item)
+            )
     except BAD_VALUE as error:
         raise within(key, error) from None
     return data

@@ -6,6 +6,7 @@ import math
 from typing import Any
 
 from flyq.schema.payloads.avro_types import RECORDS, AvroTypes, branch_name, parts
+from flyq.schema.payloads.base import MAX_TEXT_SIZE
 
 _USUAL_VALUES_PER_BYTE = 4
 _MAX_VALUES = 1_000_000
@@ -19,22 +20,22 @@ class AvroLimits:
 
     Attributes:
         max_size: The size of the largest payload that may be decoded, or -1 if none may.
+        max_size_of_short_text: That of the largest one whose names cannot exceed `MAX_TEXT_SIZE`.
         may_nest_deeply: Whether a value can have more levels than fastavro reads.
     """
 
     def __init__(self, types: AvroTypes) -> None:
-        self._root_values, self._values_per_byte = _count_values(types)
+        root_values, values_per_byte = _count_values(types)
         self.max_size = math.inf
-        if self._root_values > _MAX_VALUES or self._values_per_byte == math.inf:
+        if root_values > _MAX_VALUES or values_per_byte == math.inf:
             self.max_size = -1
-        elif self._values_per_byte > _USUAL_VALUES_PER_BYTE:
-            self.max_size = _MAX_VALUES / self._values_per_byte
-        self._longest_name = max((len(name) for schema in types.walk() for name in _names(schema)), default=0)
+        elif values_per_byte > _USUAL_VALUES_PER_BYTE:
+            self.max_size = _MAX_VALUES / values_per_byte
+        longest_name = max(len(name) for schema in types.walk() for name in _names(schema)) if types.named else 1
+        # A value may have the names of a field, a branch and a symbol.
+        spare_values = MAX_TEXT_SIZE / (3 * max(longest_name, 1)) - root_values
+        self.max_size_of_short_text = spare_values / max(values_per_byte, 1)
         self.may_nest_deeply = _may_nest_deeply(types)
-
-    def most_name_characters(self, size: int) -> float:
-        """Return a bound for the names in a payload's JSON. A value may have a field, a branch and a symbol."""
-        return (self._root_values + self._values_per_byte * size) * 3 * self._longest_name
 
 
 def _names(schema: dict[str, Any]) -> list[str]:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from functools import cached_property, partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from fastavro.read import LOGICAL_READERS
 
+from flyq.schema.model_hints import ModelHints
 from flyq.schema.payloads.avro_checks import Checks
 from flyq.schema.payloads.avro_logical import Counted, logical_type
 from flyq.schema.payloads.avro_types import NAMED_TYPES, RECORDS, AvroTypes, all_names
@@ -18,18 +20,6 @@ Convert = Callable[[Any], Any]
 _CONVERTED, _NAMED = "flyq-converted", "flyq-named"
 _KEPT_ATTRIBUTES = ("type", "name", "size", "symbols")
 HOLDER_FIELD = "value"
-
-
-class ModelHints(NamedTuple):
-    """What a model needs from the reader.
-
-    Attributes:
-        rivals: The `name_key` of each class that shares a union with another.
-        integers: The names of the fields that take a time as its number.
-    """
-
-    rivals: frozenset[str] = frozenset()
-    integers: frozenset[str] = frozenset()
 
 
 class Reading:
@@ -49,6 +39,27 @@ class Reading:
             if name not in self._named:
                 self._build(schema, "")
         self._named |= {alias: self._named[name] | hook for alias, (name, hook) in self._variants.items()}
+
+    def fields_with_names(self) -> set[str]:
+        """Return the names of the fields that may contain a `NamedDict`, at any depth."""
+        holders: set[str] = set()
+        found: set[str] = set()
+
+        def has_names(schema: Any) -> bool:
+            if isinstance(schema, list):
+                return any(map(has_names, schema))
+            if isinstance(schema, str):
+                return schema in self._named and has_names(self._named[schema])
+            inner = schema.get("items", schema.get("values", []))
+            return "names" in schema or schema.get("name") in holders or has_names(inner)
+
+        count = -1
+        while count < (count := len(holders)):
+            for record in self._named.values():
+                if fields := [field["name"] for field in record.get("fields", ()) if has_names(field["type"])]:
+                    holders.add(record["name"])
+                    found.update(fields)
+        return found
 
     def schema(self, *, is_held: bool) -> Any:
         return prepared(self.root, self._named, is_held=is_held)
@@ -70,7 +81,7 @@ class Reading:
             copy["fields"] = [
                 {"name": each["name"], "type": self._build(each["type"], each["name"])} for each in schema["fields"]
             ]
-            if self._hints.rivals.intersection(map(name_key, all_names(schema))):
+            if self._hints.rivals.intersection(map(name_key, all_names(schema))) and not self._has_tag(schema, field):
                 copy |= self._naming(schema, is_choice=False)
         elif kind in ("array", "map"):
             key = "items" if kind == "array" else "values"
@@ -102,10 +113,19 @@ class Reading:
                     wrap = partial(_then, self._converter(branch, field), partial(union.for_json, number))
                     built[number] = self._with(built[number], {"logicalType": _CONVERTED, "convert": wrap})
         elif self._form in (Form.PYTHON, Form.MODEL) and records + kinds.count("map") > 1:
+            if all(self._has_tag(branch, field) for branch in resolved if branch["type"] in RECORDS):
+                return built
+            shapes = Counter(map(_field_names, resolved))
             for number, branch in enumerate(resolved):
-                if branch["type"] in (*RECORDS, "map"):
+                # A dict is written as the record that has exactly its fields, but a model may accept other fields.
+                is_clear = self._form is Form.PYTHON and branch["type"] in RECORDS and shapes[_field_names(branch)] == 1
+                if branch["type"] in (*RECORDS, "map") and not is_clear:
                     built[number] = self._with(built[number], self._naming(branch, is_choice=records > 1))
         return built
+
+    def _has_tag(self, record: dict[str, Any], field: str) -> bool:
+        """Whether the model chooses the record's class by one of its values."""
+        return any(each["name"] == self._hints.tags.get(field) for each in record["fields"])
 
     def _naming(self, schema: dict[str, Any], *, is_choice: bool) -> dict[str, Any]:
         self.has_names = True
@@ -121,14 +141,22 @@ class Reading:
         return alias
 
 
+def needs_holder(root: Any) -> bool:
+    return not isinstance(root, str) and (isinstance(root, list) or root["type"] != "record")
+
+
 def prepared(root: Any, named: dict[str, Any], *, is_held: bool) -> Any:
     """Return a schema that fastavro does not parse again for each value.
 
-    That must be a record. `is_held` makes the type the only field of one, which has the same bytes.
+    `is_held` makes the type the only field of a record, which has the same bytes.
     """
     if is_held:
         root = {"type": "record", "name": "Holder", "fields": [{"name": HOLDER_FIELD, "type": root}]}
-    return root | {"__fastavro_parsed": True, "__named_schemas": named}
+    return root if isinstance(root, str) else root | {"__fastavro_parsed": True, "__named_schemas": named}
+
+
+def _field_names(schema: dict[str, Any]) -> frozenset[str] | None:
+    return frozenset(field["name"] for field in schema["fields"]) if schema["type"] in RECORDS else None
 
 
 def _then(first: Convert | None, second: Convert, value: Any) -> Any:

@@ -26,6 +26,11 @@ class AvroTypes:
         found: dict[str, Any] = self.named.get(schema, {"type": schema}) if isinstance(schema, str) else schema
         return found
 
+    def renamed_fields(self) -> set[str]:
+        """Return the names of the fields that a writer may have called differently."""
+        fields = (field for schema in self.named.values() if schema["type"] in RECORDS for field in schema["fields"])
+        return {field["name"] for field in fields if field.get("aliases")}
+
     def walk(self) -> Iterator[dict[str, Any]]:
         seen: set[int] = set()
         pending = [self.root, *self.named.values()]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from decimal import Decimal
+from functools import cache
 from typing import Any
 
 from flyq.schema.payloads.avro_logical import TEXT_CLASSES, logical_type
@@ -15,6 +16,7 @@ Check = Callable[[Any], Any]
 
 _PYTHON_ORDER = ("null", "boolean", "int", "long", "double", "float", "enum", "string", "bytes", "fixed")
 _TEXT_FIRST = ("null", "boolean", "string", "int", "long", "double", "float", "enum", "bytes", "fixed")
+_NAMED = (NamedDict, NamedText)
 _TYPE_KEY = "-type"
 """fastavro's way to name a record's branch."""
 
@@ -38,11 +40,28 @@ class Union:
             self._by_fields.setdefault(fields, []).append(number)
         self._others = _by_preference(branches, form)
         self._logical_first = sorted(self._others, key=lambda number: logical_type(branches[number]) is None)
+        self._has_sole_record = cache(self._is_sole_record)
+        self._by_class = self._plain_branches(branches)
         self._has_named_scalars = sum(kind in ("enum", "fixed") for kind in self._kinds) > 1
+
+    def _plain_branches(self, branches: list[dict[str, Any]]) -> dict[type, int]:
+        """Return the branches that take every value of a class, and that no other precedes for it."""
+        plain = {self._kinds[number]: number for number in self._others if logical_type(branches[number]) is None}
+        kinds: dict[type, str] = {type(None): "null", bool: "boolean"}
+        if self._form is not Form.PYTHON or "enum" not in plain:
+            kinds[str] = "string"
+        return {kind: plain[name] for kind, name in kinds.items() if name in plain}
+
+    def _is_sole_record(self, fields: frozenset[str]) -> bool:
+        """Whether only the record with exactly these fields can take a dict that has them."""
+        wider = (numbers for other, numbers in self._by_fields.items() if fields <= other)
+        return "map" not in self._kinds and sum(map(len, wider)) == 1
 
     def choose(self, value: Any) -> tuple[int, Any]:
         """Return the number of the branch, and the value without that branch's name. Raises `Mismatch`."""
-        if isinstance(value, NamedDict | NamedText):
+        if (number := self._by_class.get(type(value))) is not None:
+            return number, value
+        if isinstance(value, _NAMED):
             if (number := self._named(value)) is not None:
                 return number, value
         elif self._form is Form.JSON:
@@ -52,9 +71,11 @@ class Union:
         elif self._form is Form.PYTHON:
             if type(value) is tuple and len(value) == 2 and type(value[0]) is str and value[0] in self._by_name:
                 return self._by_name[value[0]], value[1]
-            if isinstance(value, dict) and value.get(_TYPE_KEY) in self.names:
+            if isinstance(value, dict) and _TYPE_KEY in value and value[_TYPE_KEY] in self.names:
                 return self._by_name[value[_TYPE_KEY]], {key: item for key, item in value.items() if key != _TYPE_KEY}
-        return (self._for_mapping(value) if isinstance(value, Mapping) else self._for_other(value)), value
+        return (
+            self._for_mapping(value) if type(value) is dict or isinstance(value, Mapping) else self._for_other(value)
+        ), value
 
     def for_json(self, number: int, value: Any) -> Any:
         """Return the JSON of a branch's value, within an object with the branch's name unless the value shows it."""
@@ -86,9 +107,12 @@ class Union:
 
     def _for_mapping(self, value: Mapping[Any, Any]) -> int:
         """Prefer a record with exactly these fields, then one with defaults for the missing ones, and then a map."""
+        exact = self._by_fields.get(fields := frozenset(value), [])
+        if exact and self._has_sole_record(fields):
+            return exact[0]
         errors: dict[int, Exception] = {}
         maps = [self._by_name["map"]] if "map" in self._kinds else []
-        for candidates in (self._by_fields.get(frozenset(value), []), self._records, maps):
+        for candidates in (exact, self._records, maps):
             found = [number for number in candidates if self._fits(number, value, errors)]
             if len(found) == 1:
                 return found[0]

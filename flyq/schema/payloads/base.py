@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
 from flyq.model.errors import SchemaMismatch
@@ -13,7 +11,7 @@ from flyq.schema import json_text
 from flyq.schema.framing import prefix_size
 from flyq.schema.values import MAX_CAUSE_LENGTH, Form
 
-_MAX_TEXT_SIZE = 16 * MIB
+MAX_TEXT_SIZE = 16 * MIB
 _TEXT_PER_BYTE = 16
 """What each byte of a payload adds to that limit."""
 _UNREADABLE = "the bytes do not match their schema"
@@ -44,28 +42,38 @@ class Payloads(ABC):
 
     def to_json_text(self, data: bytes) -> bytes:
         """Return a framed key or value as one line of JSON, from which `from_json_text` writes the same value."""
-        with _mismatch(_UNREADABLE):
+        try:
             return self._to_json_text(data[prefix_size(data) :])
+        except Exception as error:
+            raise _mismatch(_UNREADABLE, error) from None
 
     def from_json_text(self, text: bytes) -> bytes:
         """Return the payload, without a prefix. Only a field whose type is a float rounds its number."""
-        with _mismatch("it is not JSON"):
+        try:
             document = json_text.decode_exactly(text)
-        with _mismatch(_UNWRITABLE):
+        except Exception as error:
+            raise _mismatch("it is not JSON", error) from None
+        try:
             return self._from_json_text(text, document)
+        except Exception as error:
+            raise _mismatch(_UNWRITABLE, error) from None
 
     def from_json(self, document: Any) -> bytes:
         """Like `from_json_text`, for JSON that `json_text.decode_exactly` has parsed."""
-        with _mismatch(_UNWRITABLE):
+        try:
             return self._from_json(document)
+        except Exception as error:
+            raise _mismatch(_UNWRITABLE, error) from None
 
     def to_json(self, data: bytes) -> Any:
         """Return a framed key or value for searching: as dicts, lists, text, finite numbers and None.
 
         It lacks the names of branches and messages, and may round numbers, so use `to_json_text` to show it.
         """
-        with _mismatch(_UNREADABLE):
+        try:
             return self._to_json(data[prefix_size(data) :], Form.SEARCH)
+        except Exception as error:
+            raise _mismatch(_UNREADABLE, error) from None
 
     def _to_json_text(self, payload: bytes) -> bytes:
         return json_text.encode(self._to_json(payload, Form.JSON))
@@ -74,17 +82,13 @@ class Payloads(ABC):
         return self._from_json(document)
 
 
-def check_text_size(document: Any, payload: bytes, most_name_characters: float) -> None:
-    """One byte can stand for a name of any length. `most_name_characters` bounds those in the document."""
-    limit = _MAX_TEXT_SIZE + _TEXT_PER_BYTE * len(payload)
-    if most_name_characters > limit and json_text.text_size(document) > limit:
+def check_text_size(document: Any, payload: bytes) -> None:
+    """One byte can stand for a name of any length. This visits each value, so call it only if names may be many."""
+    limit = MAX_TEXT_SIZE + _TEXT_PER_BYTE * len(payload)
+    if json_text.text_size(document) > limit:
         raise ValueError(f"with the schema's names, {len(payload)} bytes would be more than {limit} bytes of JSON")
 
 
-@contextmanager
-def _mismatch(problem: str) -> Iterator[None]:
-    try:
-        yield
-    except Exception as error:
-        cause = " ".join(str(error)[:MAX_CAUSE_LENGTH].split()) or type(error).__name__
-        raise SchemaMismatch(f"{problem}: {cause}") from None
+def _mismatch(problem: str, error: Exception) -> SchemaMismatch:
+    cause = " ".join(str(error)[:MAX_CAUSE_LENGTH].split()) or type(error).__name__
+    return SchemaMismatch(f"{problem}: {cause}")

@@ -11,7 +11,7 @@ from google.protobuf import message_factory
 from google.protobuf.message import DecodeError, Message
 
 from flyq.model.errors import UsageError
-from flyq.schema.payloads.base import Payloads, check_text_size
+from flyq.schema.payloads.base import MAX_TEXT_SIZE, Payloads, check_text_size
 from flyq.schema.payloads.message_indexes import MessageIndexes
 from flyq.schema.payloads.protobuf_reading import to_data
 from flyq.schema.payloads.protobuf_types import SPECIAL_TYPES, TYPE_KEY
@@ -95,7 +95,8 @@ class ProtobufPayloads(Payloads):
             message = self.decode(payload)
             if slots <= _MAX_DEFAULT_FIELDS or _count_fields(message) <= _MAX_DEFAULT_FIELDS:
                 document = self.to_dict(message, form)
-                check_text_size(document, payload, slots * 2 * self._longest_name)
+                if slots * 2 * self._longest_name > MAX_TEXT_SIZE:
+                    check_text_size(document, payload)
                 return document
         raise ValueError(f"{len(payload)} bytes are too many for messages with up to {self._widest} fields")
 

@@ -167,3 +167,19 @@ async def test_a_deserializer_that_returns_a_coroutine_stops_the_run(client, top
             await consumer.run(handled.append, retry=ONCE, dead_letter_topic=f"{topic}.out", concurrency=1)
     assert not handled and not await values(client, f"{topic}.out")
     assert not any(each.offset for each in (await client.admin.group_offsets(topic)).values())
+
+
+async def test_a_schema_that_cannot_be_parsed_is_no_outage(client, topic, relay):
+    await fill(client, topic, b"\0\0\0\0\1\2")
+    relay.answer = 200, b'{"schema": "{"}'
+    with pytest.raises(errors.UndecodableRecord, match="schema 1 cannot be used") as caught:
+        await anext(client.read(topic, value_deserializer=codecs.schema(registry=relay.url)))
+    assert caught.value.retry_after is None
+
+
+async def test_json_is_read_without_its_schema_or_references(client, topic, relay):
+    await fill(client, topic, b'\0\0\0\0\1{"id": 1}')
+    references = b'[{"name": "a", "subject": "a", "version": 1}]'
+    relay.answer = 200, b'{"schema": "{", "schemaType": "JSON", "references": %b}' % references
+    batch = await anext(client.read(topic, value_deserializer=codecs.schema(Order, registry=relay.url)))
+    assert batch.records[0].value == Order(1) and len(relay.requests) == 1

@@ -1,6 +1,7 @@
 """Producers with a schema codec: order, registration, refusals and outages."""
 
 import asyncio
+import enum
 from dataclasses import dataclass
 
 import pydantic
@@ -176,3 +177,15 @@ async def test_one_codec_has_other_ids_in_another_cluster(client, topic, flyq_br
     assert [record.value for record in await flyq_broker.aio.read_records(topic, value_deserializer=codec)] == [
         Order(1)
     ]
+
+
+async def test_a_refusal_names_the_value_that_has_made_an_enum_a_string(client, topic):
+    async def send(*values):
+        status = enum.Enum("Status", {f"VALUE_{number}": value for number, value in enumerate(values)})
+        model = pydantic.create_model("Order", status=(status, ...))
+        async with client.producer(value_serializer=codecs.schema(model)) as producer:
+            await producer.send_and_wait(topic, model(status="new"))
+
+    await send("new")
+    with pytest.raises(errors.RegistryRefused, match="'in-transit' is not a name in Avro"):
+        await send("new", "in-transit")

@@ -2,10 +2,14 @@
 
 import io
 import json
+from dataclasses import make_dataclass
+from decimal import Decimal
 
 import fastavro
+import pydantic
 import pytest
 
+from flyq import codecs
 from flyq.model.errors import SchemaMismatch
 from flyq.schema import framing
 from flyq.schema.definition import Definition, SchemaType
@@ -170,3 +174,24 @@ def test_a_protobuf_file_without_a_message_cannot_write_a_dict():
     payloads = load(Definition(SchemaType.PROTOBUF, 'syntax = "proto3"; enum Color { RED = 0; }'))
     with pytest.raises(SchemaMismatch, match="the schema has no message"):
         payloads.from_json({})
+
+
+@pytest.mark.parametrize(
+    "model", [pydantic.create_model("M", amount=(Decimal, ...)), make_dataclass("M", [("amount", Decimal)])]
+)
+def test_a_models_decimal_is_read_from_a_json_number_exactly(model):
+    decode = codecs.schema(model)._objects.decoder(SchemaType.JSON, None, None)
+    for text in ("1.123456789012345678", "0.1", "12345678901234567890123", "1e400"):
+        assert decode(f'{{"amount": {text}}}'.encode()).amount == Decimal(text)
+
+
+def test_a_decimal_is_a_json_number_unless_the_schema_demands_a_string():
+    assert load(Definition(SchemaType.JSON, "{}")).encode(Decimal("1.50")) == b"1.50"
+    assert load(Definition(SchemaType.JSON, '{"type": "string"}')).encode(Decimal("1.50")) == b'"1.50"'
+
+
+def test_json_is_written_only_as_deeply_as_pydantic_reads():
+    payloads = load(Definition(SchemaType.JSON, "{}"))
+    assert pydantic.TypeAdapter(list).validate_json(payloads.from_json_text(b"[" * 200 + b"1" + b"]" * 200))
+    with pytest.raises(SchemaMismatch, match="nested more than 200"):
+        payloads.from_json_text(b"[" * 201 + b"1" + b"]" * 201)
