@@ -87,7 +87,7 @@ class SchemaCache:
         self._warned_at = -inf
 
     def get(self, prefix: bytes) -> Schema:
-        """Return the schema that a record's prefix names, without waiting. It may be unable to write.
+        """Return the schema that a record's prefix names, without waiting. A JSON Schema validates nothing.
 
         Raises:
             NotRegistered: The registry does not have it.

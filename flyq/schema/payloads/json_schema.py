@@ -17,7 +17,7 @@ _MAX_NESTING = 200
 
 
 class JsonPayloads(Payloads):
-    """Reading needs no `schema`."""
+    """Without `schema`, which reading does not need, nothing is validated."""
 
     def __init__(self, schema: Any = None) -> None:
         self._schema = schema
@@ -41,8 +41,7 @@ class JsonPayloads(Payloads):
         document = json_text.decode(payload)
         if type(document) in (dict, list) and payload.count(b"[") + payload.count(b"{") > _MAX_NESTING:
             _check_nesting(document)
-        validator = self._schema.validator
-        if not validator.is_valid(document):
+        if self._schema is not None and not (validator := self._schema.validator).is_valid(document):
             error = next(validator.iter_errors(document))
             path = ".".join(map(str, error.instance_path))
             raise ValueError(f"{path}: {error.message}" if path else error.message)
