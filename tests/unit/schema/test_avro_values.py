@@ -17,7 +17,7 @@ from flyq.schema.definition import SchemaType
 from flyq.schema.derive import definition_of
 from flyq.schema.formats.parsing import parse_new
 from tests.support.schemas.avro import varint
-from tests.unit.schema.test_payloads import DECIMAL, PREFIX, array, avro, logical, record
+from tests.support.schemas.builders import DECIMAL, PREFIX, array, avro, logical, record
 
 OPENED, CLOSED = record("bank.Opened", account="string"), record("bank.Closed", account="string")
 EVENT = record("Event", body=[OPENED, CLOSED])

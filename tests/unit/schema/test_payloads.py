@@ -1,11 +1,8 @@
 """Framed keys and values as JSON and back, also with bytes and schemas that are meant to be expensive."""
 
-import io
-import json
 from dataclasses import make_dataclass
 from decimal import Decimal
 
-import fastavro
 import pydantic
 import pytest
 
@@ -14,33 +11,8 @@ from flyq.model.errors import SchemaMismatch
 from flyq.schema import framing
 from flyq.schema.definition import Definition, SchemaType
 from flyq.schema.payloads.loading import load
-
-PREFIX = framing.prefix(7)
-
-
-def avro(schema):
-    return load(Definition(SchemaType.AVRO, json.dumps(schema)))
-
-
-def record(name="R", **fields):
-    return {"type": "record", "name": name, "fields": [{"name": key, "type": kind} for key, kind in fields.items()]}
-
-
-def array(items):
-    return {"type": "array", "items": items}
-
-
-def logical(kind, name, **others):
-    return {"type": kind, "logicalType": name, **others}
-
-
-def varint(number):
-    stream = io.BytesIO()
-    fastavro.schemaless_writer(stream, "long", number)
-    return stream.getvalue()
-
-
-DECIMAL = logical("bytes", "decimal", precision=9, scale=2)
+from tests.support.schemas.avro import varint
+from tests.support.schemas.builders import DECIMAL, PREFIX, array, avro, logical, record
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from flyq.model.errors import SchemaMismatch
 from flyq.schema.definition import Definition, SchemaType
 from flyq.schema.models import Plain
 from flyq.schema.payloads.loading import load
-from tests.unit.schema.test_payloads import PREFIX
+from tests.support.schemas.builders import PREFIX
 
 pytestmark = pytest.mark.slow
 
