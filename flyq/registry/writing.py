@@ -176,7 +176,8 @@ class FieldWriter:
             raise UsageError(f"the header __{self.field}_schema_id describes its old bytes, so remove that header")
         if note.fingerprint and self._codec is None:
             schema = self._match(note.fingerprint, b"")
-            return framing.prefix(schema.id) + self._catalog.from_json(schema, note.decoded, self._message)
+            message = self._message if schema.definition.type is SchemaType.PROTOBUF else ""
+            return framing.prefix(schema.id) + self._catalog.from_json(schema, note.decoded, message)
         if not self.encodes:
             raise UsageError(f'it has only a decoded form, and no schema to write that with; put it in "{self.field}"')
         return None if note.decoded == b"null" and not note.fingerprint else self._encode(note.decoded, is_tombstone)

@@ -120,6 +120,6 @@ class TopicSchemas:
         from flyq.schema.payloads.loading import load
 
         payloads = await asyncio.to_thread(load, schema.definition)
-        if message and schema.definition.type is SchemaType.PROTOBUF:
+        if message:
             payloads = payloads.of_message(message)  # type: ignore[attr-defined]
         self._payloads[schema.id, message] = payloads

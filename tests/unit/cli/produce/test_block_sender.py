@@ -10,6 +10,7 @@ from flyq.cli.produce.outcome import Outcome
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.results import RecordLocations
 from flyq.model.errors import InvalidRecord
+from flyq.records.message import Message
 
 
 def add(batch: Batch) -> Delivery:
@@ -32,14 +33,14 @@ class TwoBatches:
         pass
 
     def _append_many(self, topic, records, part, partition):
-        batches = [self.batches[int(value) % 2] for value in records[part]]
+        batches = [self.batches[int(record.value) % 2] for record in records[part]]
         return RecordLocations(batches, [add(batch)._index for batch in batches])
 
 
 async def load(named_partitions=None):
     """Send records 1 to 6, from lines 10 to 60."""
     producer, outcome = TwoBatches(), Outcome(Progress("produced", enabled=False))
-    block = Block([b"%d" % n for n in range(1, 7)], range(10, 70, 10), named_partitions or {})
+    block = Block([Message(b"%d" % n, b"key") for n in range(1, 7)], range(10, 70, 10), named_partitions or {})
     assert await BlockSender(producer, "t", outcome).send(block)
     return outcome, *producer.batches
 
