@@ -178,6 +178,7 @@ def _query_of(query: Query, request: web.Request) -> DescribeSchemasRequest:
         message.prefix = given.get("subjectPrefix", "").removeprefix(":*:")  # that wildcard means every context
         message.deleted, message.deleted_only = flag(given, "deleted"), flag(given, "deletedOnly")
         message.latest_only = flag(given, "latestOnly")
+        message.exact, message.top_level = flag(given, "exact"), flag(given, "topLevel")
         message.serialized, message.inherited = given.get("format") == "serialized", flag(given, "defaultToGlobal")
         message.offset = number(given.get("offset", "0"), "offset", 0, MAX_ID)
         if not (limit := given.get("limit", "-1")).startswith("-"):

@@ -71,10 +71,11 @@ class Registrar:
             return digest_of(wanted) == digest_of(stored)  # every writer but Java may be using it already
         return wanted == stored
 
-    async def look_up(self, versions: list[Version]) -> Version:
-        """Like `find`, for a writer that does not register. Raises `NotRegistered`.
+    async def look_up(self, versions: list[Version], *, is_exact: bool, is_top_level: bool) -> Version:
+        """Like `find`, but raises `NotRegistered`.
 
-        Its Protobuf message indexes may count maps in the other way, if readers can tell that from each record.
+        Unless `is_exact`, the version may number Protobuf messages in the other way, if FlyQ can tell that from each
+        record, or if the writer has only top-level messages.
         """
         if (found := await self.find(versions)) is not None:
             return found
@@ -82,7 +83,7 @@ class Registrar:
         wanted = (await self._parsed(is_new=False)).identity if candidates else ""
         for candidate in candidates if variant_of(wanted) else ():
             if digest_of(await self._identity(candidate) or "") == digest_of(wanted):
-                if not is_ambiguous(wanted):
+                if not is_exact and (is_top_level or not is_ambiguous(wanted)):
                     return candidate
                 raise Code.NO_SCHEMA.error(
                     f"Schema not found. Version {candidate.version} is the same file, but numbers the nested messages "

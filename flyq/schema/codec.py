@@ -26,6 +26,7 @@ class OwnSchema:
     """The schema that a codec writes.
 
     `file` is the descriptor of a generated Protobuf class, and `notes` explain the unusual types of a derived schema.
+    `is_nested` means that the class is declared within another message.
     """
 
     definition: Definition
@@ -33,6 +34,7 @@ class OwnSchema:
     is_derived: bool
     file: Any = None
     notes: tuple[str, ...] = ()
+    is_nested: bool = False
 
 
 def own_schema(model: Any, format: str | None, definition: Any) -> OwnSchema | UsageError | None:
@@ -52,10 +54,13 @@ def own_schema(model: Any, format: str | None, definition: Any) -> OwnSchema | U
             raise UsageError("format needs a model or a definition; without them, the registry's schema decides")
         return None
     file = model.DESCRIPTOR.file if is_message_class(model) else None
+    is_nested = file is not None and model.DESCRIPTOR.containing_type is not None
     notes: list[str] = []
     try:
         derived = definition_of(model, kind or (SchemaType.AVRO if file is None else SchemaType.PROTOBUF), notes)
-        return OwnSchema(derived, load(derived), is_derived=True, file=file, notes=tuple(dict.fromkeys(notes)))
+        return OwnSchema(
+            derived, load(derived), is_derived=True, file=file, notes=tuple(dict.fromkeys(notes)), is_nested=is_nested
+        )
     except (UsageError, InvalidSchema) as error:
         return UsageError(error.message)
 

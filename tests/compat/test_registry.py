@@ -1,4 +1,4 @@
-"""The schema registry while a broker without one leads its topic."""
+"""The schema registry during an upgrade, and while a broker without one leads its topic."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from flyq import TopicPartition
+from flyq import TopicPartition, codecs
 from flyq.model.messages.core import AlterTopicsRequest, TopicAlteration, TopicsResponse
 from flyq.protocol import apis
-from tests.compat.deployment import replace
-from tests.compat.versions import Version
+from tests.compat.deployment import deploy, replace
+from tests.compat.versions import CURRENT, Version
 from tests.support.clusters.cluster import Node, ProcessCluster
 from tests.support.registry import Registry, framed, record
 
@@ -70,6 +70,28 @@ async def test_an_old_broker_neither_validates_nor_hides_records(oldest: Version
         finally:
             connection.abort()
         assert f"broker {old.node_id} lacks schema" in result.message
+
+
+@pytest.mark.slow
+async def test_a_nested_message_after_a_map_keeps_its_meaning(extract, tmp_path: Path) -> None:
+    members = "map<string, bool> tags = 1; message Paid { int64 paid = 1; } message Refunded { int64 refunded = 1; }"
+    file = {"schemaType": "PROTOBUF", "schema": f'syntax = "proto3"; message Event {{ {members} }}'}
+    async with deploy(extract("0.12.0"), tmp_path, "standalone") as cluster:
+        (node,) = cluster.nodes.values()
+        schema_id = await Registry(node.address).register("t-value", file)
+        client = await cluster.client()
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        async with client.producer() as producer:
+            await producer.send_and_wait("t", schema_id.to_bytes(5) + b"\4\0\2" + b"\x08\5")
+
+        async def values():
+            batches = (await cluster.client()).read("t", value_deserializer=codecs.schema())
+            return [each.value async for batch in batches for each in batch.records]
+
+        assert await values() == [{"paid": 5}]
+        await replace(cluster, CURRENT, node)
+        assert await values() == [{"paid": 5}]
+        assert await Registry(node.address).register("t-value", file) == schema_id
 
 
 async def _leads(cluster: ProcessCluster, node: Node) -> bool:

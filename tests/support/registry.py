@@ -68,3 +68,14 @@ class Registry:
     async def delete_permanently(self, subject: str) -> None:
         await self.ok("DELETE", f"/subjects/{subject}")
         await self.ok("DELETE", f"/subjects/{subject}?permanent=true")
+
+
+def generated_class(text: str, name: str) -> Any:
+    """The class that protoc would generate for a message of a `.proto` file."""
+    from google.protobuf import message_factory
+
+    from flyq.schema.definition import Definition, SchemaType
+    from flyq.schema.formats.parsing import parse
+
+    pool = parse(Definition(SchemaType.PROTOBUF, text)).file.pool
+    return message_factory.GetMessageClass(pool.FindMessageTypeByName(name))

@@ -144,7 +144,7 @@ class SchemaWriter:
             number, (kind, payloads) = await cache.latest(subject)
             self.topics.setdefault(topic, (framing.prefix(number), self._codec._objects.encoder(kind, payloads)))
             return
-        if (key := (subject, self._own.definition)) not in cache.ids:
+        if (key := (subject, self._own.definition, self._own.is_nested)) not in cache.ids:
             cache.ids[key] = await self._find_id(cache.registry, subject, self._own)
         self.topics[topic] = framing.prefix(cache.ids[key]), self._encode
 
@@ -158,23 +158,30 @@ class SchemaWriter:
         for file in [] if own.file is None else all_imports(own.file):  # under their paths, as Confluent does
             imported = Definition(SchemaType.PROTOBUF, descriptor_text(file))
             versions[file.name] = (await self._settle(registry, file.name, imported, references(file))).version
-        return (await self._settle(registry, subject, own.definition, references(own.file))).id
+        return (await self._settle(registry, subject, own.definition, references(own.file), own.is_nested)).id
 
     async def _settle(
-        self, registry: Registry, subject: str, definition: Definition, references: list[dict[str, Any]]
+        self,
+        registry: Registry,
+        subject: str,
+        definition: Definition,
+        references: list[dict[str, Any]],
+        is_nested: bool = False,
     ) -> _Registration:
         """Look the schema up first, which needs no permission to register, and also gives its version."""
         path, body = subject_path(subject), {"schema": definition.text, "references": references}
         if definition.type is not SchemaType.AVRO:
             body["schemaType"] = definition.type.value
+        # A nested message needs a version that numbers messages as its class does.
+        params = {"exact" if is_nested else "topLevel": "true"} if definition.type is SchemaType.PROTOBUF else None
         try:
             try:
-                response = await registry.request("POST", path, body)
+                response = await registry.request("POST", path, body, params)
             except NotRegistered:
                 if not self._codec._register:
                     raise
                 await registry.request("POST", f"{path}/versions", body)
-                response = await registry.request("POST", path, body)
+                response = await registry.request("POST", path, body, params)
         except FlyqError as error:
             action = "registered" if self._codec._register else "found"
             message = f"the codec's schema cannot be {action} under subject {subject}: {error.message}"

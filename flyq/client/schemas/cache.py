@@ -77,13 +77,13 @@ class SchemaCache:
     """Any thread may use it.
 
     Attributes:
-        ids: The ids of the schemas that were registered or found, by subject and definition.
+        ids: The ids of the schemas that were registered or found, by subject, definition and `OwnSchema.is_nested`.
     """
 
     def __init__(self, registry: Registry) -> None:
         self.registry = registry
-        self.ids: dict[tuple[str, Definition], int] = {}
         self._lookups: dict[Hashable, _Lookup] = {}
+        self.ids: dict[tuple[str, Definition, bool], int] = {}
         self._warned_at = -inf
 
     def get(self, prefix: bytes) -> Schema:

@@ -20,7 +20,14 @@ from flyq.model.messages.registry import (
 )
 from flyq.protocol import apis
 
-_FLAGS = {"deleted": "deleted", "latestOnly": "latest_only", "defaultToGlobal": "inherited", "mayLag": "may_lag"}
+_FLAGS = {
+    "deleted": "deleted",
+    "latestOnly": "latest_only",
+    "defaultToGlobal": "inherited",
+    "mayLag": "may_lag",
+    "exact": "exact",
+    "topLevel": "top_level",
+}
 
 
 def native_request(

@@ -40,6 +40,7 @@ class DescribeSchemasRequest(Message):
         inherited: For a subject without its own setting, return the registry's.
         exact: Look up only a version that a registration would return.
         may_lag: During an outage, answer from the broker's copy, if it has one.
+        top_level: Look up for a writer of no nested Protobuf message, to which their numbering makes no difference.
     """
 
     query: Query = Query.SUBJECTS
@@ -57,6 +58,7 @@ class DescribeSchemasRequest(Message):
     limit: Number | None = None
     exact: bool = False
     may_lag: bool = False
+    top_level: bool = False
 
 
 class RegisterSchemaRequest(Message):

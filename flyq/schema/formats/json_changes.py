@@ -114,8 +114,8 @@ class _Explanation:
             yield self.compare(read_names.patterns[pattern], written_names.patterns[pattern], f"{prefix}/{pattern}/")
         if read_names.others is not None and written_names.others is not None:
             yield self.compare(read_names.others, written_names.others, f"{prefix}*")
-        elif written_names.is_open and read_names.listed:
-            yield self._add(f"{prefix}*", "is not allowed, but the records can have fields with any other name")
+        elif written_names.is_open and not read_names.is_open:
+            yield self._add(f"{prefix}*", "is not allowed, but the records can have fields of any name")
         elif written_names.is_open and read_names.others is not None:
             yield self._add(f"{prefix}*", _ANY_VALUE)
 
@@ -147,7 +147,9 @@ class _Names:
         self._rule = None if names is None or self.listed else names.to_json_schema()
 
     def allows(self, name: str) -> bool:
-        return name in self.listed if self.listed else self._rule is None or is_valid(self._rule, name)
+        if self.listed:
+            return name in self.listed
+        return self._rule is None or is_valid(self._rule, name)
 
 
 def _values(view: Any) -> list[Any]:

@@ -8,7 +8,7 @@ from collections.abc import Container, Iterable, Iterator
 Edit = tuple[int, int, str]
 """The start and end of a part of a text, and its replacement."""
 
-_NOT_CODE = re.compile(r"""//[^\r\n]*|/\*.*?(?:\*/|\Z)|"(?:\\.|[^"\\\n])*+"?|'(?:\\.|[^'\\\n])*+'?""", re.DOTALL)
+_NOT_CODE = re.compile(r"""//[^\r\n]*|/\*.*?(?:\*/|\Z)|"(?>\\.|[^"\\\n])*+"?|'(?>\\.|[^'\\\n])*+'?""", re.DOTALL)
 _IMPORT = re.compile(r'\bimport\s*+(?:(?:public|weak)\s*+)?"(_*+)"\s*+;')
 _CUSTOM_OPTION = re.compile(r"(\boption|[\[,])\s*+\(")
 _PUNCTUATION = re.compile(r"[\[\]{},;]")

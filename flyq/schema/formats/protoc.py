@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from grpc_tools import _protoc_compiler, protoc
@@ -38,7 +39,7 @@ def compile_file(name: str, files: dict[str, str]) -> list[FileDescriptorProto]:
             # Unlike `protoc.main`, this returns the errors instead of printing them.
             _protoc_compiler.get_protos(_ENTRY.encode(), [os.fsencode(sources)])
         except _protoc_compiler.ProtocErrors as errors:
-            reasons = "; ".join(each for each in map(str, errors.errors()) if not each.startswith(_ENTRY))
+            reasons = "; ".join(each for each in map(_describe, errors.errors()) if not each.startswith(_ENTRY))
             raise InvalidSchema(f"the schema is not valid Protobuf: {cause(ValueError(reasons))}") from None
         if protoc.main(["protoc", f"-I{sources}", "--include_imports", f"--descriptor_set_out={output}", _ENTRY]):
             raise InvalidSchema("protoc could not compile the schema")
@@ -46,6 +47,12 @@ def compile_file(name: str, files: dict[str, str]) -> list[FileDescriptorProto]:
     for descriptor in descriptors:
         _restore_entries(descriptor)
     return descriptors
+
+
+def _describe(error: Any) -> str:
+    """The library counts lines and columns from 0, and uses the line -1 for a whole file."""
+    name, message = (each.decode(errors="replace") for each in (error.filename, error.message))
+    return f"{name}: {message}" if error.line < 0 else f"{name}:{error.line + 1}:{error.column + 1}: {message}"
 
 
 def _restore_entries(file: FileDescriptorProto) -> None:

@@ -47,6 +47,12 @@ async def test_metadata_creates_and_describes_topics(tmp_path: Path) -> None:
         assert [len((await raw.call(named(), version)).topics) for version in (0, 1)] == [1, 0]
 
 
+async def test_the_topic_of_schemas_is_not_created_automatically(tmp_path: Path) -> None:
+    async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
+        response = await raw.call(named("_schemas", "a"))
+        assert sorted((topic.name, topic.error_code) for topic in response.topics) == [("_schemas", 3), ("a", 0)]
+
+
 async def test_automatic_creation_can_be_disabled(tmp_path: Path) -> None:
     section = KafkaSection(enabled=True, port=0, auto_create_topics=False)
     async with kafka_broker(tmp_path, kafka=section) as broker, raw_client(broker.kafka_address) as raw:

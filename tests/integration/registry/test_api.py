@@ -255,3 +255,19 @@ async def test_a_deleted_id_is_imported_only_with_its_schema(registry):
     other = record("other") | {"id": deleted}
     assert await registry.error("POST", "/subjects/reimported/versions", other, "permanently deleted") == 42205
     assert await registry.register("reimported", record("reimported") | {"id": deleted}) == deleted
+
+
+async def test_contexts_and_the_ids_of_a_guid(registry):
+    version = await registry.ok("POST", "/subjects/guid/versions", record("guid"))
+    assert await registry.get("/contexts") == ["."]
+    assert await registry.get(f"/schemas/guids/{version['guid']}/ids") == [{"context": ".", "id": version["id"]}]
+    assert await registry.get("/schemas/guids/00000000-0000-0000-0000-000000000000/ids") == []
+
+
+async def test_a_schema_with_its_references_written_out_is_returned_without_them(registry):
+    await registry.register("inlined-part", record("a", name="Part"))
+    outer = referring("inlined-part", "Part")
+    schema_id = await registry.register("inlined", outer)
+    text = outer["schema"].replace('"Part"', record("a", name="Part")["schema"])
+    response = await registry.ok("POST", "/subjects/inlined/versions", {"schema": text})
+    assert (response["id"], response["schema"], response.get("references")) == (schema_id, text, None)

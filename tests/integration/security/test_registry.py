@@ -67,6 +67,8 @@ async def test_a_subject_follows_the_acls_of_its_topic(secure, registry_for):
         ("GET", "/subjects/shared/versions/1", None),
         ("POST", "/subjects/orders/versions", record()),
         ("POST", "/subjects/orders-key/versions", referring("secret-value")),
+        ("POST", "/compatibility/subjects/orders-value/versions", referring("secret-value")),
+        ("POST", "/subjects/orders-value", referring("secret-value")),
         ("POST", "/subjects/orders-key/versions", record() | {"id": 99}),
         ("PUT", "/config/orders-value", {"compatibility": "NONE"}),
         ("DELETE", "/subjects/orders-value", None),

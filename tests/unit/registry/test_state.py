@@ -79,3 +79,38 @@ def test_only_the_latest_deleted_ids_are_remembered(monkeypatch):
         state.apply(decode_batches(encode_batch(changes.alter(state, request, b"").records, 0)))
         remembered.append([it.id for it in state.deleted_ids.values()])
     assert remembered == [[], [2], [2, 1], [1, 3]]
+
+
+@pytest.mark.parametrize("scope", [{}, {"subject": None}, {"subject": ":.:"}])
+def test_clearing_all_subjects_frees_their_ids_for_an_import(scope):
+    cleared = {"keytype": "CLEAR_SUBJECT", "magic": 0} | scope, scope
+    state = state_of(schema("trial", 1, deleted=True), schema("live", 2), cleared, schema("imported", 1))
+    assert (state.definition(1).text, sorted(state.subjects)) == ("imported", ["imported", "live"])
+
+
+METADATA = {
+    "tags": {"b": ["y", "x"], "a": ["PII"]},
+    "properties": {"owner": "shop", "\uff21": "1", "\U0001f600": "2"},
+    "sensitive": ["z", "owner"],
+}
+CHECK = {"name": "check", "doc": "d", "kind": "CONDITION", "mode": "WRITE", "type": "CEL", "tags": ["b", "a"]}
+RULES = {
+    "domainRules": [CHECK | {"params": {"k": "v"}, "expr": "true", "onFailure": "ERROR", "disabled": True}],
+    "migrationRules": [{"name": "up", "kind": "TRANSFORM", "mode": "UPGRADE", "type": "JSONATA", "disabled": False}],
+}
+
+
+@pytest.mark.parametrize(
+    ("fields", "guid"),
+    [
+        ({"metadata": {}}, "cecc02e2-232b-87f1-1b0c-aa0e70dbb74d"),
+        ({"metadata": METADATA}, "1477e34a-1c51-65c7-c690-8436c004de37"),
+        (
+            {"references": [{"name": "A", "subject": "a", "version": 3}], "ruleSet": RULES},
+            "0fbee8f0-6089-28c6-2743-5822b5d190fc",
+        ),
+    ],
+)
+def test_a_guid_is_the_one_that_confluents_client_computes(fields, guid):
+    key, value = schema("a", 1)
+    assert [it.id for it in state_of((key, value | {"schema": '"string"'} | fields)).with_guid(guid)] == [1]

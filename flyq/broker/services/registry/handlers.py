@@ -158,11 +158,7 @@ class SchemaRegistry:
             return queries.require_version(state, subject, number, deleted=deleted)
         registrar = self._registrar(request)
         versions = queries.require_versions(state, subject, deleted=message.deleted)
-        if not message.exact:
-            return await registrar.look_up(versions)
-        if (found := await registrar.find(versions)) is None:
-            raise Code.NO_SCHEMA.error("Schema not found")
-        return found
+        return await registrar.look_up(versions, is_exact=message.exact, is_top_level=message.top_level)
 
     async def _incompatibilities(self, request: _Describe) -> list[str]:
         message, state, registrar = request.message, self.follower.state, self._registrar(request)

@@ -1,5 +1,6 @@
 """Which changes of a schema are compatible. Each case is an old schema, a new one, and the reason for refusing it."""
 
+import cProfile
 import json
 
 import pytest
@@ -52,6 +53,9 @@ def check(type_, old, new, reason, imports=((), ())):
         (record(a=decimal(9, 2)), record(a=decimal(5, 2)), "field Order.a"),
         (record(a=["null", timestamp("millis")]), record(a=["null", timestamp("micros")]), "field Order.a"),
         (record(a=enum("A", "B")), record(a=enum("A")), "field Order.a: enum State lacks B"),
+        (record(a=["null", enum("A", "B")]), record(a=["null", enum("A")]), "field Order.a: enum State lacks B"),
+        (*({"type": "array", "items": enum(*symbols)} for symbols in ("AB", "A")), "enum State lacks B"),
+        ([record(name) for name in "ABCDEFG"], [record(name) for name in "ABCDEF"], "record G cannot be read as"),
         (record(a=["null", record("Line")]), record(a=["null", record("Line", sku="int")]), "field Line.sku"),
         (record(a="int", b="string"), record(a=("int", {"aliases": ["b"]})), "field Order.a is ambiguous"),
         (record(a="int"), record(a="int", b=("int", {"aliases": ["a"]})), "field Order.a is ambiguous"),
@@ -84,6 +88,10 @@ def test_avro(old, new, reason):
         ("repeated string a = 1;", "string a = 1;", "field M.a = 1: repeated string cannot"),
         ("map<string, int32> a = 1;", "map<string, float> a = 1;", "field M.AEntry.value"),
         ("message N {} N a = 1;", "message N {} M a = 1;", "field M.a = 1: M.N cannot be read as M"),
+        ("enum E { A = 0; B = 1; } E e = 1;", "enum E { A = 0; RENAMED = 1; C = 2; } E e = 1;", ""),
+        ("enum E { A = 0; B = 1; } E e = 1;", "enum E { A = 0; C = 1; B = 2; } E e = 1;", "enum value M.E.B = 2 has"),
+        ("enum E { A = 0; B = 1; } E e = 1;", "enum F { B = 0; A = 1; } F e = 1;", "enum value M.F.A = 1 has"),
+        ("enum E { A = 0; B = 1; }", "enum E { A = 0; B = 2; }", "enum value M.E.B = 2 has the number 1"),
         ("message N {}", "", "message M.N is missing"),
         (
             "int32 a = 1; int32 b = 2;",
@@ -121,6 +129,17 @@ def optional(definition):
     return {**closed(line={"anyOf": [{"$ref": "#/definitions/L"}, {"type": "null"}]}), "definitions": {"L": definition}}
 
 
+def events(amount, *, is_named):
+    branches = {"Opened": closed("kind", kind={"const": "opened"}), "Paid": closed("kind", kind={"const": "paid"})}
+    branches["Paid"]["properties"]["amount"] = amount
+    listed = [{"$ref": f"#/definitions/{name}"} for name in branches] if is_named else list(branches.values())
+    return {"definitions": branches, "anyOf": listed}
+
+
+def pair(second):
+    return {"type": "array", "items": [STRING, second]}
+
+
 def tree(**properties):
     return closed(children={"type": "array", "items": {"$ref": "#"}}, **properties)
 
@@ -143,6 +162,12 @@ def tree(**properties):
         (closed(a={**STRING, "format": "date"}), closed(a={**STRING, "format": "date-time"}), "field a"),
         (optional(closed(sku=STRING)), optional(closed(sku=INTEGER)), "field line.sku"),
         (tree(name=STRING), tree(name=INTEGER), "name"),
+        *[(events(STRING, is_named=it), events(INTEGER, is_named=it), "field amount: ") for it in (True, False)],
+        (pair(closed(a=STRING)), pair(closed(a=INTEGER)), "field [1].a: "),
+        (closed(a={"enum": ["x", "y", "z"]}), closed(a={"enum": ["x", "z"]}), 'field a lacks "y"'),
+        (closed(a={}, b=STRING), closed(b=STRING), "field a is not allowed"),
+        (opened(a=STRING), closed(a=STRING), "field * is not allowed"),
+        (*({"type": "object", "additionalProperties": it} for it in (STRING, INTEGER)), "field *: "),
         ({"additionalProperties": STRING}, {"additionalProperties": STRING, "properties": {"a": INTEGER}}, "cannot"),
         ({**STRING, "pattern": r"^(a+)\1$"}, {**STRING, "pattern": r"^(a+)\1+$"}, "cannot decide"),
     ],
@@ -179,3 +204,23 @@ def test_another_type_or_an_unreadable_version_is_never_compatible():
     assert incompatibilities(new, {}, Compatibility.FULL) == []
     assert "is AVRO" in incompatibilities(new, {1: Definition(SchemaType.AVRO, '"int"')}, Compatibility.BACKWARD)[0]
     assert "cannot decide" in incompatibilities(new, {1: Definition(SchemaType.JSON, "{")}, Compatibility.BACKWARD)[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shape", ["record", "union"])
+def test_the_cost_of_comparing_avro_is_linear(shape):
+    def calls(width):
+        """Count function calls, which unlike time do not depend on the machine."""
+        old, new = (
+            record(**{f"f{n}": ("int", {"default": 0}) for n in range(size)})
+            if shape == "record"
+            else [record(f"R{n}") for n in range(size)]
+            for size in (width, width + 1)
+        )
+        old, new = (Definition(SchemaType.AVRO, json.dumps(each)) for each in (old, new))
+        with cProfile.Profile() as profile:
+            assert incompatibilities(new, {1: old}, Compatibility.BACKWARD) == []
+        return sum(entry.callcount for entry in profile.getstats())
+
+    calls(1)  # imports the libraries
+    assert calls(200) < 5 * calls(50)

@@ -13,6 +13,7 @@ from flyq.model.errors import InvalidSchema, UsageError
 from flyq.model.limits import MAX_SCHEMA_BYTES, MAX_SCHEMA_DEPTH, MAX_SCHEMA_IMPORTS
 from flyq.schema.definition import Definition, SchemaType
 from flyq.schema.formats.parsing import parse, parse_new
+from flyq.schema.payloads.loading import load
 
 AVRO, PROTOBUF, JSON = SchemaType
 PROTO3 = 'syntax = "proto3"; '
@@ -31,6 +32,8 @@ def described(descriptor):
     [
         (AVRO, '"string"', '{"type": "string"}'),
         (AVRO, record("a.R"), '{"fields":[],"namespace":"a","name":"R","type":"record"}'),
+        (AVRO, record("a.R", aliases=["a.Old", "b.R"]), record("a.R", aliases=["b.R", "Old"])),
+        (PROTOBUF, *(PROTO3 + f"message M {{}} service S {{ rpc Put(M) returns (M){end} }}" for end in (";", "{}"))),
         (JSON, '{"type": "object", "title": "T"}', '{"title":"T",\n"type":"object"}'),
         (PROTOBUF, PROTO3 + "message M { int32 a = 1; M b = 2; }", PROTO3 + "message M{.M b=2; /* c */ int32 a=1;}"),
     ],
@@ -45,6 +48,8 @@ def test_formatting_does_not_change_the_identity(type_, first, second):
         (AVRO, *(record("R", {"name": "a", "type": "int", "default": value}) for value in (1, 2))),
         (AVRO, record("R", doc="one"), record("R", doc="two")),
         (AVRO, '"long"', '{"type": "long", "logicalType": "timestamp-millis"}'),
+        (AVRO, record("a.R", aliases=["Old"]), record("a.R", aliases=["b.Old"])),
+        (AVRO, *(record("R", {"name": "a", "type": "int", "order": order}) for order in ("ascending", "ignore"))),
         (JSON, '{"title": "A"}', '{"title": "B"}'),
         (PROTOBUF, PROTO3 + "message A {} message B {}", PROTO3 + "message B {} message A {}"),
         (PROTOBUF, PROTO3 + "message A { int32 a = 1; }", PROTO3 + 'message A { int32 a = 1 [json_name = "b"]; }'),
@@ -217,3 +222,72 @@ def test_a_protobuf_comment_ends_at_any_line_end(line_end):
     text = PROTO3 + "// An order\nmessage Order {}\n"
     schema = parse(Definition(PROTOBUF, text.replace("\n", line_end)))
     assert (list(schema.file.message_types_by_name), "\r\n" in schema.text) == (["Order"], line_end == "\r\n")
+
+
+@pytest.mark.parametrize(
+    ("type_", "text", "place"),
+    [
+        (AVRO, '{\n "doc": "é",\n "type": }', "line 3, column 10"),
+        (JSON, '{\n "type": "string"\n\n', "line 2, column 18"),
+        (PROTOBUF, PROTO3 + "\nmessage E { option\n map_entry = true; }\nmessage M { int32 = 1; }", ":4:"),
+    ],
+)
+def test_a_syntax_error_gives_its_line(type_, text, place):
+    with pytest.raises(InvalidSchema, match=place):
+        parse(Definition(type_, text))
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        "message E { option map_entry = true; string key = 1; }",
+        "message E { option map_entry = true; string key = 1; string value = 2; } map<bool, M> m = 1; message N {}",
+    ],
+)
+def test_a_malformed_map_entry_is_refused(members):
+    with pytest.raises(InvalidSchema, match=r"map.entry"):
+        parse_new(Definition(PROTOBUF, f"{PROTO3}message M {{ {members} }}"))
+
+
+def test_the_option_of_a_map_entry_means_nothing_in_a_comment_or_a_string():
+    option = "option map_entry = true;"
+    text = f'syntax = "proto2"; message M {{ /* {option} */ optional string a = 1 [default = "{option}"]; }}'
+    schema = parse_new(Definition(PROTOBUF, text))
+    assert (schema.text, schema.file.message_types_by_name["M"].fields[0].default_value) == (text, option)
+
+
+UNKNOWN_OPTIONS = """syntax = "proto2"; import "validate/validate.proto"; option (file) = { a: [1, 2] b: "];" };
+message M {
+  option (validate.disabled) = true;
+  optional string a = 1 [(validate.rules).string = { in: ["x", "y"] }, default = "d", (other) = 1];
+  optional string b = 2 [(first) = 1, (second) = 2];
+}"""
+
+
+@pytest.mark.parametrize(
+    ("type_", "text", "payload", "value"),
+    [
+        (JSON, '{"properties": {"a": {"pattern": "("}}}', b'{"a":"x"}', "x"),
+        (JSON, '{"$schema": "http://json-schema.org/draft-04/schema#", "required": []}', b'{"a":"x"}', "x"),
+        (JSON, '{"$ref": "absent.json"}', b'{"a":"x"}', "x"),
+        (PROTOBUF, UNKNOWN_OPTIONS, b"\0\x0a\x01x", "x"),
+    ],
+)
+def test_reading_needs_only_what_the_payload_needs(type_, text, payload, value):
+    assert load(Definition(type_, text)).to_json(bytes(5) + payload)["a"] == value
+    with pytest.raises(InvalidSchema):
+        parse_new(Definition(type_, text))
+
+
+@pytest.mark.parametrize(
+    "decimal",
+    [
+        {"type": "bytes"},
+        *({"type": "bytes", "precision": 64, "scale": scale} for scale in (127, -2, "2")),
+        {"type": "fixed", "name": "F", "size": 2, "precision": 9},
+    ],
+)
+def test_an_invalid_decimal_is_its_underlying_type(decimal):
+    definition = Definition(AVRO, record("R", {"name": "a", "type": ["null", decimal | {"logicalType": "decimal"}]}))
+    parse_new(definition)
+    assert load(definition).decode(b"\2\2x") == {"a": b"x" if decimal["type"] == "bytes" else b"\2x"}
