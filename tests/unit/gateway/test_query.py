@@ -40,7 +40,8 @@ def test_switches() -> None:
 
 def test_the_table_has_the_routes_and_parameters_of_the_source() -> None:
     # Confluent's clients send parameters that look misspelled, such as `deleted_only`, so the registry checks none.
-    paths = [path for path in Path(query.__file__).parent.rglob("*.py") if path.name != "registry.py"]
+    paths = [path for path in Path(query.__file__).parent.rglob("*.py") if not path.name.startswith("registry")]
+    paths.remove(Path(query.__file__).parent / "rest" / "produce_schemas.py")  # a POST route checks its own
     source = "".join(path.read_text() for path in paths)
     routes = {route.replace(":[^/]+", "") for route in re.findall(r'web\.get\("(.+?)"', source)}
     assert query.PARAMETERS.keys() <= routes

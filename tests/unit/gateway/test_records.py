@@ -168,6 +168,9 @@ def test_a_search_decodes_only_batches_with_a_framed_record(codec: int) -> None:
     asked = []
 
     class Decoding:
+        def ahead_of(self, records, names):
+            return records
+
         def field(self, record: StoredRecord, name: str) -> None:
             asked.append(record.value)
 
