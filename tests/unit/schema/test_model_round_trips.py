@@ -1,6 +1,7 @@
 """What is accepted reads back equal: generated models of each kind."""
 
 import json
+import re
 
 import pytest
 from hypothesis import assume, given, settings
@@ -31,8 +32,8 @@ def check_model(model, form, values):
         try:
             payload = encode(value)
         except ValueError as error:
-            with pytest.raises(ValueError, match=REFUSALS):
-                raise error
+            assert re.search(REFUSALS, str(error))
+            assert form == "json" or not re.search(r"is Model\d+, but would be read as Model", str(error))
         else:
             assert decode(payload) == value
 
