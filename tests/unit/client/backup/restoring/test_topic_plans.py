@@ -138,5 +138,9 @@ def test_a_failover_is_refused_only_if_the_whole_backup_has_expired(created_ms, 
         ).is_failover
 
 
+def test_an_interrupted_restore_continues_although_records_have_expired():
+    assert planned(existing=replace(EXISTING, restored_from=BACKUP_ID, incomplete=True), timestamp=0).pending
+
+
 def refusing_expired_records(expected):
     return pytest.raises(UsageError, match="older than retention") if expected else nullcontext()
