@@ -55,7 +55,7 @@ def public(cls: type[Any]) -> dict[str, Any]:
 
 def blocking(annotation: str) -> str:
     """An annotation of the asyncio client as a thread's."""
-    annotation = re.sub(r"^Awaitable\[(.*)\]$", r"\1", annotation)
+    annotation = re.sub(r"^(?:Awaitable\[|Coroutine\[Any, Any, )(.*)\]$", r"\1", annotation)
     annotation = annotation.replace("GroupConsumer", "Consumer").replace("TransactionalConsumer", "object")
     return re.sub(r"\bAsync(Iterator|Generator)\b", r"\1", annotation)
 

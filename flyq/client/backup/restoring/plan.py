@@ -155,8 +155,7 @@ class RestorePlan:
         self.is_failover = not self.standby and any(topic.standby or topic.failover for topic in affected)
         self.awaited = set(filter(self._has_no_readers, names)) if self.is_failover else set()
         """The topics whose consumers wait for their offsets, and so need not stop (M19)."""
-        if count := sum(topic.name in unused for topic in self.replaced):
-            self.warnings.append(f"{count} existing topic(s) have never had a record, and will be replaced")
+        self._warn_of_unused_topics()
         self.additions.groups = self._groups()
         if options.access:
             self._add_access(principal, is_original=is_original)
@@ -168,6 +167,10 @@ class RestorePlan:
                 f"this restore ends the standby for {count} topic(s), which cannot follow backups afterwards; to keep "
                 "the standby, pass --standby"
             )
+
+    def _warn_of_unused_topics(self) -> None:
+        if count := sum(topic.name in self._unused for topic in self.replaced):
+            self.warnings.append(f"{count} existing topic(s) have never had a record, and will be replaced")
 
     def _check_open_access(self) -> None:
         if self._source.acls_enforced and not (self._target.acls_enforced or self._options.allow_open_access):
