@@ -106,7 +106,8 @@ async def run_async(application, client):
 
     async with client.consumer("t", **application.options(commit)) as consumer:
         if not application.is_in_background:
-            return await read()
+            await read()
+            return
         if application.block_reads_first:
             application.handle(await consumer.getone())
         task = asyncio.create_task(read())
@@ -136,7 +137,8 @@ def run_blocking(application, client):
 
     with client.consumer("t", **application.options(lambda partitions: consumer.commit())) as consumer:
         if not application.is_in_background:
-            return read()
+            read()
+            return
         if application.block_reads_first:
             application.handle(consumer.getone())
         (thread := threading.Thread(target=read)).start()
