@@ -66,7 +66,7 @@ async def test_only_versions_of_the_subject_pass(broker, client, registry):
     assert [n for n, it in enumerate(outcomes) if isinstance(it, RejectedByValidator)] == [1, 2, 4, 5]
     assert "without a schema id" in str(outcomes[1]) and "999, which is no version of orders-value" in str(outcomes[5])
     for value, status, errors in ((good, 200, []), (foreign, 422, ["INVALID_RECORD"])):
-        url = f"http://{broker.bootstrap_servers}/v1/topics/orders/records"
+        url = f"http://{broker.bootstrap_servers}/v1/topics/orders/records?raw=1"
         async with aiohttp.request("POST", url, json={"value": json_bytes(value)}) as response:
             assert response.status == status
         assert await asyncio.to_thread(send_with_kafka, broker, "orders", [value]) == errors
