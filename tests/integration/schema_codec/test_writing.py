@@ -9,6 +9,8 @@ import pytest
 
 import flyq
 from flyq import codecs, errors
+from flyq.client.cluster.cluster import Cluster
+from flyq.protocol.apis import DESCRIBE_SCHEMAS
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -189,3 +191,17 @@ async def test_a_refusal_names_the_value_that_has_made_an_enum_a_string(client, 
     await send("new")
     with pytest.raises(errors.RegistryRefused, match="'in-transit' is not a name in Avro"):
         await send("new", "in-transit")
+
+
+async def test_an_earlier_broker_without_the_extra_is_an_outage(client, topic, monkeypatch):
+    request, failures = Cluster.request, [errors.UsageError("on the broker, schemas need FlyQ's schema extra")]
+
+    async def fail_once(cluster, connection, api, *arguments, **options):
+        if api is DESCRIBE_SCHEMAS and failures:
+            raise failures.pop()
+        return await request(cluster, connection, api, *arguments, **options)
+
+    monkeypatch.setattr(Cluster, "request", fail_once)
+    async with client.producer(value_serializer=codecs.schema(Order)) as producer:
+        await producer.send_and_wait(topic, Order(1))
+    assert not failures and await ids(client, topic) == [1]
