@@ -107,6 +107,8 @@ async def test_a_decoded_record_names_only_a_visible_subject(secure, registry_fo
     url, headers = f"https://127.0.0.1:{secure.port}/v1/topics/shown/records", {"Authorization": f"Bearer {token}"}
     async with aiohttp.request("GET", url, headers=headers, ssl=secure.tls) as response:
         (found,) = (await response.json())["records"]
+    for field in found["decoded"].values():
+        assert field.pop("fingerprint")
     assert found["decoded"] == {
         "key": {"schema_id": shared, "type": "AVRO", "subject": "shown-value", "version": 1, "json": '{"b":1}'},
         "value": {"schema_id": hidden, "type": "AVRO", "json": '{"a":1}'},
