@@ -25,6 +25,7 @@ def main() -> None:
 
         catch_hangups()  # before the imports below and the command's own, which take a second
     from flyq.host.collector import collector_paused, skip_final_collection
+    from flyq.host.console.last_flush import keep_exit_status
     from flyq.host.console.standard_streams import (
         complete_short_writes,
         configure_output_encoding,
@@ -39,7 +40,9 @@ def main() -> None:
     occupy_standard_streams()  # opens the null device for any closed standard stream
     complete_short_writes()
     configure_output_encoding()
-    sys.exit(run(sys.argv[1:]))
+    if status := run(sys.argv[1:]):
+        keep_exit_status()
+    sys.exit(status)
 
 
 def _is_whole_program() -> bool:

@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from flyq.host import ports
+from flyq.host.console.last_flush import keep_exit_status
 from flyq.testing import pytest_plugin
 from tests.support.plugins import collection, compiled, costs, once, skips, tiers, time_limit, unclosed
 from tests.support.plugins.failures import FailurePrinter
@@ -73,6 +74,10 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(unclosed)
     if not config.pluginmanager.is_registered(pytest_plugin):  # the installed FlyQ may lack the entry point
         config.pluginmanager.register(pytest_plugin)
+
+
+def pytest_unconfigure() -> None:
+    keep_exit_status()  # many tests lose records on purpose
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -245,8 +245,8 @@ class Client:
             transactional_id: Makes the producer transactional, and fences earlier producers with this id.
             transaction_timeout_ms: The time from a transaction's first write until the brokers abort it.
             raise_errors: False chooses best effort: a failure that the application has not read is only logged, instead
-                of being raised by `flush` and closing and stopping the client's groups and queues. A transaction always
-                raises.
+                of being raised by `send`, `flush` and closing, and stopping the process's groups and queues. A
+                transaction always raises.
             key_serializer: A codec, or a function that converts a key to bytes. It is not called for None.
             value_serializer: The same for values.
 

@@ -18,9 +18,19 @@ from flyq.client.arguments import check_records, wrong_type
 from flyq.client.decoder_outages import outage_delay, unavailable_schema
 from flyq.client.deferred import Deferred
 from flyq.client.records import AnyRecord, ConsumerRecord
+from flyq.client.refusals import for_destination
 from flyq.codecs import Codec, SchemaCodec
 from flyq.host.clock import boot_time
-from flyq.model.errors import DeliveryTimeout, InvalidRecord, RegistryUnavailable, UndecodableRecord, UsageError
+from flyq.model.errors import (
+    DeliveryTimeout,
+    InvalidRecord,
+    NotAuthorized,
+    NotRegistered,
+    RegistryRefused,
+    RegistryUnavailable,
+    UndecodableRecord,
+    UsageError,
+)
 from flyq.model.names import check_topic_name
 from flyq.records.message import HeadersLike, Message
 from flyq.schema.framing import header_prefix
@@ -112,7 +122,10 @@ def _schema_serializer(name: str, writer: SchemaWriter, wait: Wait | None) -> Ca
         if (prepared := topics.get(topic) if type(topic) is str else None) is None:
             topic = _topic_name(topic)
             if wait is not None and topic not in topics:
-                wait(partial(writer.prepare, topic))
+                try:
+                    wait(partial(writer.prepare, topic))
+                except (NotAuthorized, NotRegistered, RegistryRefused) as error:
+                    raise for_destination(error, topic) from None
         try:
             return encode(topic, value) if prepared is None else prepared[0] + prepared[1](value)
         except Exception as error:

@@ -13,15 +13,14 @@ from typing import Any
 
 from flyq.client.events import log
 from flyq.client.interruptions import has_program_failed
+from flyq.client.producer.exit_status import watch_exit
 from flyq.host.concurrency import threads
 from flyq.host.concurrency.daemon_executor import DaemonExecutor
 from flyq.model.errors import ClientClosed
 from flyq.sync.boundary import STOP_SECONDS, Background, Call
 from flyq.sync.callbacks import Callbacks
-from flyq.sync.child_exit import at_child_exit
-from flyq.sync.connection import Connection, failed_connections, open_connections
+from flyq.sync.connection import Connection, open_connections
 from flyq.sync.deadline import Waiter, limit_each_wait
-from flyq.sync.exit_status import fail_at_exit
 from flyq.sync.flush_watch import FlushWatch
 from flyq.sync.log_locks import prepare_to_wait
 
@@ -40,7 +39,7 @@ def current() -> Background:
     if os.getpid() not in _by_process and not sys.is_finalizing():
         # Registered first, because an interrupted call may leave the thread running.
         atexit.register(_ExitHandler(closes=bool(vars(threading).get("_SHUTTING_DOWN"))))
-        at_child_exit(_shut_down)
+        watch_exit(_shut_down)
         started = Waiter()
         errors: list[Exception] = []
         callbacks = _starting[os.getpid()] = Callbacks()
@@ -121,11 +120,8 @@ class _ExitHandler:
 
     def __del__(self) -> None:
         if self._closes and self._pid == os.getpid():
-            connections = [*open_connections.copy(), *failed_connections]
-            clients = [each for each in connections if each.background is running()]
+            watch_exit()  # again, because an exit handler may have replaced `sys.stderr`
             _shut_down()
-            if any(client.has_failures_to_raise for client in clients):
-                fail_at_exit()
 
 
 def _for_all_clients(method: Callable[[Connection], Awaitable[None]]) -> float:

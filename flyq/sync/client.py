@@ -35,7 +35,6 @@ from flyq.sync.background import current, running
 from flyq.sync.boundary import Background
 from flyq.sync.connection import Connection, Work
 from flyq.sync.consumer import Consumer, ConsumerBatch, ThreadListener, in_chunks
-from flyq.sync.exit_status import failing_exit_if_uncaught
 from flyq.sync.producer import Producer
 from flyq.sync.worker import Worker
 from flyq.sync.wrappers import arguments, same_doc
@@ -134,7 +133,7 @@ class Client:
         """
         self._closed = True
         if (connection := self._connections.get(running())) is not None:
-            with failing_exit_if_uncaught(), closing_producers(connection.final_flushes):
+            with closing_producers(connection.final_flushes):
                 connection.close_part(connection.finish, inboxes=connection.inboxes)
             connection.inner._raise_unseen_errors()
 

@@ -28,9 +28,6 @@ Work = Callable[[], Coroutine[Any, Any, None]]
 
 open_connections: set[Connection] = set()
 """They are flushed and closed at exit. Those of a parent process stay here, unused."""
-failed_connections: list[Connection] = []
-"""The latest closed ones with failures that were neither read nor raised. These decide the exit status too."""
-_MAX_FAILED_CONNECTIONS = 100
 
 
 class Start:
@@ -127,10 +124,6 @@ class Connection:
     def final_flushes(self) -> list[FinalFlush]:
         return [inbox.writer.final_flush for inbox in self.inboxes]
 
-    @property
-    def has_failures_to_raise(self) -> bool:
-        return any(flush.has_failures_to_raise for flush in self.final_flushes)
-
     def close_when_dropped(self, owner: object, is_open: Callable[[], bool], close: Work) -> None:
         """Close with a warning if `owner` is garbage collected. The two functions must not refer to it."""
         warn = partial(warnings.warn, f"unclosed flyq.sync.{type(owner).__name__}; call close()", ResourceWarning, 3)
@@ -214,7 +207,4 @@ class Connection:
             # Not `aclose`, which would raise the producers' failures here instead of in the application's thread.
             await self.inner._wait_until_closed(self.inner._begin_closing())
         finally:
-            if self.has_failures_to_raise:
-                earlier = [each for each in failed_connections if each.has_failures_to_raise]
-                failed_connections[:] = [*earlier, self][-_MAX_FAILED_CONNECTIONS:]
             open_connections.discard(self)

@@ -1,9 +1,10 @@
 cimport cython
 
+from flyq.client.producer cimport callers
 from flyq.client.producer.appender cimport Appender
 from flyq.client.producer.buffer cimport Buffer
 from flyq.client.producer.columns cimport RecordColumns
-from flyq.client.producer.send_notes cimport SendNotes
+from flyq.client.producer.routing cimport Router
 from flyq.host cimport raw
 from flyq.sync.queued_record cimport QueuedRecord
 
@@ -22,9 +23,8 @@ cdef class Handoff:
     cdef public raw.i64 now_ms
     cdef object _process, _idle_period, _woken_period
     cdef Buffer _buffer
-    cdef SendNotes _notes
     cdef list _entries
-    cdef dict _counters
+    cdef dict _counters, _topics
     cdef _Counter _counter
     cdef raw.i64 _first, _limit, _taken_bytes, _fork_mark
 

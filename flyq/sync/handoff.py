@@ -7,10 +7,11 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from flyq.client.producer import callers
 from flyq.client.producer.appender import Appender
 from flyq.client.producer.buffer import Buffer
 from flyq.client.producer.columns import RecordColumns
-from flyq.client.producer.send_notes import SendNotes
+from flyq.client.producer.routing import Router
 from flyq.host import raw
 from flyq.model.errors import ClientClosed
 from flyq.sync.delivery import Delivery
@@ -42,8 +43,8 @@ class Handoff:
     """
 
     __slots__ = (
-        "_buffer", "_counter", "_counters", "_entries", "_first", "_fork_mark", "_idle_period", "_limit", "_notes",
-        "_process", "_taken_bytes", "_woken_period", "background", "closed", "now_ms", "writer",
+        "_buffer", "_counter", "_counters", "_entries", "_first", "_fork_mark", "_idle_period", "_limit", "_process",
+        "_taken_bytes", "_topics", "_woken_period", "background", "closed", "now_ms", "writer",
     )  # fmt: skip
 
     def __init__(
@@ -54,7 +55,7 @@ class Handoff:
         self.closed = False
         self.now_ms = -1
         self._process = process
-        self._notes: SendNotes = writer.failures.notes
+        self._topics: dict[str, Any] | None = writer.sender.topics.open if writer.settings.reports_failures else None
         self._buffer: Buffer = writer.accumulator  # only for `send`; a transaction's abort replaces it
         self._limit = self._buffer.buffer_memory
         self._fork_mark = raw.fork_mark()
@@ -104,6 +105,10 @@ class Handoff:
         record: QueuedRecord = QueuedRecord.__new__(QueuedRecord)
         record._fill(topic, value, key, headers, partition, timestamp, self.now_ms)
         record._begin()
+        if self._topics is not None:
+            router: Router | None = self._topics.get(topic) if isinstance(topic, str) else None
+            if router is None or router._may_refuse(record):
+                return None
         return Delivery(self, record) if self._put(record, self._buffer, None) else None  # type: ignore[arg-type]
 
     def put(self, record: QueuedRecord, if_fits: bool = True) -> bool:
@@ -116,7 +121,7 @@ class Handoff:
         size: raw.i64 = record._space()
         entries: list[Any] = self._entries
         entry = (record,)
-        sending = self._notes.note()
+        record.caller = callers.current_caller()
         while True:
             put_bytes: raw.i64 = counter.total
             buffered: raw.i64 = 0 if buffer is None else self._buffered_bytes(buffer)
@@ -131,8 +136,6 @@ class Handoff:
                 record.waits = waits
                 entries += entry
                 break
-        if sending is not None:
-            self.writer.failures.note_sent(sending)
         period = self._idle_period
         if period is not self._woken_period:
             self.background.call_soon(self._process)

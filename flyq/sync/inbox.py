@@ -16,6 +16,7 @@ from flyq.client.producer import batch
 from flyq.client.producer.appender import Appender
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.delivery_errors import report_failed_records
+from flyq.client.producer.registry import process_producers
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.producer.writer import Writer
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, UsageError
@@ -47,8 +48,13 @@ class Inbox(Handoff):
         self._space_waiter: asyncio.Task[None] | None = None
         self._close_task: asyncio.Task[None] | None = None
         writer.sender.load_check_interval = _SEND_RATE_CHECK_SECONDS
-        if isinstance(writer, Writer) and writer.settings.reports_failures:
-            writer._cluster.producers.flushes[writer] = self.flush  # a commit must also wait for the queued records
+        producers = process_producers().open
+        if isinstance(writer, Writer) and writer in producers:  # the queued records count too
+            producers[writer] = producers[writer]._replace(
+                flush=self.flush,
+                is_idle=lambda: False,  # a call may be on its way to the loop
+                undelivered=lambda: self._queued_count() + writer.undelivered_count(),
+            )
 
     @property
     def has_ended(self) -> bool:
@@ -70,6 +76,9 @@ class Inbox(Handoff):
         if (inner := record.inner) is None:
             message += "; it may still be delivered"
         return TimeoutError(self.writer.explain_pending(message, inner))
+
+    def _queued_count(self) -> int:
+        return sum(isinstance(entry, QueuedRecord) for entry in self.remaining())
 
     def flush_soon(self) -> None:
         self.background.call_soon(lambda: self.background.spawn(self.flush()))
@@ -131,7 +140,7 @@ class Inbox(Handoff):
             self._transfer(sys.maxsize, closed)
             self.process()  # without the GIL, a thread may append one more record, which must fail too
         except Exception as error:  # even after a defect, closing must not report success
-            count = sum(isinstance(entry, QueuedRecord) for entry in self.remaining())
+            count = self._queued_count()
             self.writer.failures.add(batch.Batch.failed("", count, UsageError(f"the record cannot be sent: {error!r}")))
 
     def process(self) -> None:
@@ -220,7 +229,7 @@ class Inbox(Handoff):
 
     def _fail(self, record: QueuedRecord, error: FlyqError) -> None:
         """Fail a record that never reached the producer."""
-        failed = batch.Batch.failed(record.topic, 1, error)
+        failed = batch.Batch.failed(record.topic, 1, error, record.caller)
         self.writer.failures.add(failed)
         record.follow(batch.Delivery(failed, 0))
 

@@ -231,10 +231,16 @@ class Producer(Generic[K, V]):
             timestamp: A `datetime`, milliseconds since the epoch, or `None` for the current time.
 
         Returns:
-            The delivery, which reports all later errors, including `RecordTooLarge` and an unknown partition.
+            The delivery, which reports later failures.
 
         Raises:
             InvalidRecord: A field has an invalid type or value.
+            UnknownTopic: The topic does not exist. A topic's first send waits up to two seconds to learn that.
+            NotAuthorized: The client may not write the topic.
+            RecordTooLarge: The record exceeds a limit of the topic or the producer.
+            KeyRequired: The topic is compacted, and the record has no key.
+            InvalidBatch: The timestamp is outside the topic's limits.
+            UsageError: The partition does not exist.
             ClientClosed: The producer is closed.
             TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired. The record was not sent.
         """

@@ -9,25 +9,28 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeAlias
 
 from flyq.client.producer.batch import EMPTY_SIZE
+from flyq.client.producer.callers import acting_for, current_caller
+from flyq.client.producer.exit_status import failing_exit_if_uncaught
 from flyq.client.producer.final_flush import closing_producers
-from flyq.client.producer.origins import current_task
 from flyq.client.producer.results import SendResults
+from flyq.client.producer.unrouted import FIRST_SEND_SECONDS
+from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, as_sequence
-from flyq.host.clock import SystemClock
+from flyq.host.clock import SystemClock, boot_time
 from flyq.host.concurrency import threads
-from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout
+from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout, UsageError
 from flyq.model.limits import MIB
 from flyq.sync.boundary import Call
 from flyq.sync.connection import Connection
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Delivery
-from flyq.sync.exit_status import failing_exit_if_uncaught
 from flyq.sync.inbox import Inbox
-from flyq.sync.queued_record import queued_record
+from flyq.sync.queued_record import QueuedRecord, queued_record
 
 _clock = SystemClock()
 _wall_ms = _clock.wall_ms
@@ -75,12 +78,29 @@ class BlockingWriter:
             time.sleep(0 if threads.in_loop_thread() else _PAUSE_SECONDS)
             now_ms = _wall_ms()
         inbox.now_ms = now_ms
-        if not inbox.put(queued := queued_record(record, now_ms)):
+        self._raise_refusal(queued := queued_record(record, now_ms))
+        if not inbox.put(queued):
             if threads.in_loop_thread():  # a finalizer there cannot wait, and could not handle an error
                 inbox.put(queued, if_fits=False)
             else:
                 inbox.put_and_wait(queued, for_result=False)
         return Delivery(inbox, queued)
+
+    def _raise_refusal(self, record: QueuedRecord) -> None:
+        """Raise what the metadata predicts. Only a topic's first send, or a doubtful record, waits for the loop."""
+        inner = self._inner
+        if not isinstance(inner, Writer) or not inner.settings.reports_failures or not isinstance(record.topic, str):
+            return
+        queues, seconds = inner.sender.topics.cached(record.topic), inner.unrouted.seconds_to_wait(record.topic)
+        if threads.in_loop_thread() or not (seconds if queues is None else queues.may_refuse(record)):
+            return
+        self._check_open()
+        call = Call(self.background, partial(inner.find_refusal, record, seconds), "send()")
+        # A caller that cannot wait, because of its deadline or a lock of `logging`, buffers the record unchecked.
+        with suppress(TimeoutError, UsageError):
+            call.run(seconds or FIRST_SEND_SECONDS)
+        if call.result and (error := call.result.pop()) is not None:
+            raise error
 
     def send_and_wait(self, record: Record) -> RecordMetadata:
         self._inbox.put_and_wait(queued := queued_record(record, _wall_ms()), for_result=True)
@@ -88,6 +108,7 @@ class BlockingWriter:
 
     def send_many(self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare) -> SendResults:
         async def send() -> SendResults:
+            acting_for.set(caller)
             await self._inbox.drain()
             return await self._inner.send_many(topic, prepared, partition, as_sequence)
 
@@ -95,12 +116,8 @@ class BlockingWriter:
             return self._inner.explain_pending(f"{message}; some of the records for {topic} may still be delivered")
 
         self._check_open()
-        prepared = prepare(records)
-        period = self._inner.failures.note_send()
-        try:
-            return Call(self.background, send, "send_many()", explain).get()
-        finally:
-            self._inner.failures.note_sent(period)
+        prepared, caller = prepare(records), current_caller()
+        return Call(self.background, send, "send_many()", explain).get()
 
     def room(self, size: int) -> None:
         async def wait() -> None:
@@ -113,10 +130,10 @@ class BlockingWriter:
             raise TimeoutError("room() timed out waiting for delivery callbacks")
 
     def flush(self, timeout_ms: int | None) -> None:
-        flush = self._inner.failures.begin_flush()
+        began = boot_time()
         self.wait_for_outcomes(timeout_ms)
         with failing_exit_if_uncaught():
-            self._inner.failures.end_flush(flush, current_task())
+            self._inner.failures.end_flush(current_caller(), began)
 
     def wait_for_outcomes(self, timeout_ms: int | None) -> None:
         async def flush() -> bool:
@@ -149,7 +166,7 @@ class BlockingWriter:
 
     def close(self, timeout_ms: int | None) -> None:
         seconds = self._connection.close_timeout if timeout_ms is None else timeout_ms / 1000
-        with failing_exit_if_uncaught(), closing_producers([self.final_flush]):
+        with closing_producers([self.final_flush]):
             if not self._inbox.has_ended:
                 # An earlier call may have a longer timeout.
                 limit = None if self._inbox.closed else seconds + _CLOSE_GRACE_SECONDS

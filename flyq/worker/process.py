@@ -22,10 +22,12 @@ from flyq.client.handlers.attempts import Attempts
 from flyq.client.handlers.child_pool import ChildPool, PoolSettings
 from flyq.client.handlers.run import HUNG
 from flyq.client.handlers.settings import RunSettings, Supervision, TimeLimit
+from flyq.client.producer.exit_status import report_losses
 from flyq.host.children.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.clock import boot_time
 from flyq.host.concurrency.daemon_executor import DaemonExecutor
 from flyq.host.console.hangup import has_terminal, treat_hangup_as_sigterm
+from flyq.host.console.last_flush import FLUSH_FAILED
 from flyq.host.console.signals import SignalHandler
 from flyq.host.console.standard_streams import flush_standard_streams
 from flyq.model.errors import BrokerUnreachable, FlyqError, HandlerFailed, UnknownTopic
@@ -175,7 +177,7 @@ class WorkerProcess:
             await asyncio.sleep(0.01)
         flush_standard_streams()
         if self._stopping:
-            os._exit(OK)
+            os._exit(FLUSH_FAILED if report_losses() else OK)
         self._replace()
 
     def stop(self) -> None:
@@ -240,8 +242,6 @@ class WorkerProcess:
             try:
                 async with AsyncExitStack() as stack:
                     client = await stack.enter_async_context(await options.target.client(self._on_event))
-                    assert client._cluster is not None
-                    client._cluster.producers.watches_process = True  # handlers cannot use this client's producers
                     stack.enter_context(watching_logins(client, self._fail))
                     await self._create_topics(client)
                     settings = await self._settings(application, client, stack)

@@ -1,7 +1,7 @@
 """The producer of a worker's plain handlers. Their threads queue records without a switch to the event loop.
 
-It is a `flyq.sync.Producer` on the worker's own client and loop. Like the producer of an isolated handler, it raises
-for a record that its topic cannot take, and runs a handler's delivery callbacks before the record is finished.
+It is a `flyq.sync.Producer` on the worker's own client and loop. Like the producer of an isolated handler, it runs a
+handler's delivery callbacks before the record is finished.
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ from flyq.client.api import Client
 from flyq.client.coroutines import start_returned
 from flyq.client.events import log
 from flyq.client.handlers.call import current_call
+from flyq.client.producer.checked_record import check_record
 from flyq.client.producer.final_flush import closing_producers
 from flyq.client.producer.misuse import misuse
 from flyq.client.producer.writer import Writer
 from flyq.client.serialization import Record, RecordSerializer, Serializer
+from flyq.host.raw import wall_ms
 from flyq.model.errors import ClientForked, UsageError
 from flyq.sync.connection import Connection
 from flyq.sync.delivery import Delivery, DeliveryCallback
@@ -31,63 +33,49 @@ from flyq.sync.producer import Producer
 from flyq.sync.writer import BlockingWriter
 
 
-class _CheckingWriter(BlockingWriter):
-    """Has the event loop check the few records that may be too large for their topic, or name a missing partition."""
+class _HandlerWriter(BlockingWriter):
+    """Its `send_nowait` raises for a record that is known to be too large, or to name a missing partition."""
 
     def __init__(self, connection: Connection, inbox: Inbox) -> None:
         super().__init__(connection, inbox)
         assert isinstance(inbox.writer, Writer)
         self._plain = inbox.writer
-        self._topics = inbox.writer.sender.topics.known
         self.fast_path = self._put
 
-    def _is_doubtful(self, topic: Any, value: Any, partition: Any) -> bool:
-        if type(topic) is not str or (queues := self._topics.get(topic)) is None:
-            return False
-        if type(partition) is int and not 0 <= partition < queues.count:
-            return True
-        return type(value) is bytes and 2 * len(value) > queues.record_limit
-
     def _put(self, topic: Any, value: Any, key: Any, headers: Any, partition: Any, timestamp: Any) -> Delivery | None:
-        call = current_call.get()
-        if (call is not None and call.is_abandoned) or self._is_doubtful(topic, value, partition):
+        if (call := current_call.get()) is not None and call.is_abandoned:
             return None
         return self._inbox.send(topic, value, key, headers, partition, timestamp)
 
-    def _check(self, record: Record, *, may_refresh: bool) -> None:
-        if self._is_doubtful(record[0], record[1], record[4]):
-            self._connection.run("send()", self._plain.check_with_refresh if may_refresh else self._plain.check, record)
-
     def send_nowait(self, record: Record) -> Delivery:
-        self._check(record, may_refresh=False)
+        checked = check_record(record, wall_ms())
+        queues = self._plain.sender.topics.cached(checked.topic) if isinstance(checked.topic, str) else None
+        if queues is not None and queues.may_refuse(checked):
+            self._connection.run("send_nowait()", self._plain.checks.check, checked, with_rules=False)
         return super().send_nowait(record)
-
-    def send(self, record: Record) -> Delivery:
-        self._check(record, may_refresh=True)
-        return super().send(record)
 
 
 class ThreadProducer(Producer[Any, Any]):
     """Create it with `thread_producer`, and pass the handler through `wrap`."""
 
-    _writer_type = _CheckingWriter
+    _writer_type = _HandlerWriter
 
     def __init__(self, client: HostedClient, serializer: RecordSerializer | None) -> None:
         inner = client._connection.inner.producer()
         super().__init__(client, inner.settings, serializer)
         self._callbacks: dict[int, list[tuple[Delivery, DeliveryCallback]]] = {}  # by the thread of a running handler
-        self._checking_writer = self._adopt(client._connection, inner)
-        self._checking_writer._inbox.keep_callback = self._keep_callback
+        self._handler_writer = self._adopt(client._connection, inner)
+        self._handler_writer._inbox.keep_callback = self._keep_callback
 
     def _connected(self) -> BlockingWriter:
-        background = self._checking_writer.background
+        background = self._handler_writer.background
         if background.forked:
             raise ClientForked("a handler's producer belongs to the worker's process; create a client after the fork")
         if asyncio._get_running_loop() is background.loop:
             raise misuse("a plain function gets a blocking producer; make the handler and its decorators `async def`")
         if (call := current_call.get()) is not None and call.is_abandoned:
             raise UsageError("the handler's attempt has ended, so its producer sends no more records")
-        return self._checking_writer
+        return self._handler_writer
 
     def wrap(self, handler: Callable[..., Any]) -> Callable[..., Any]:
         """Return a handler that also runs the delivery callbacks which `handler` has added."""
@@ -114,7 +102,7 @@ class ThreadProducer(Producer[Any, Any]):
 
     def _run_callbacks(self) -> None:
         added = self._callbacks.get(threading.get_ident())
-        while added and not self._checking_writer.background.forked:
+        while added and not self._handler_writer.background.forked:
             delivery, callback = added.pop(0)
             delivery.exception()
             try:
@@ -140,7 +128,7 @@ async def thread_producer(
             serializer.key = partial(_call_with_lock, lock, serializer.key)
             serializer.value = partial(_call_with_lock, lock, serializer.value)
         producer = ThreadProducer(hosted, serializer)
-        writer = producer._checking_writer
+        writer = producer._handler_writer
         try:
             yield producer
         except BaseException as error:

@@ -22,7 +22,7 @@ SUPERVISED = {
     "worker/supervisor.py: _watch_files",
     "worker/supervised.py: process.run",
     "client/admin/executor.py: _wait_until_hung",
-    "client/cluster/producer_registry.py: flush",
+    "client/output_gate.py: producer.flush",
     "client/coroutines.py: run_returned",
     "client/group/committer.py: _send_loop",
     "client/group/exactly_once.py: _commit_loop",

@@ -28,7 +28,8 @@ from flyq.model.names import check_topic_name, is_internal
 from flyq.model.nearest import did_you_mean
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
-from flyq.model.topic_config import describe_config, parse_topic_config
+from flyq.model.topic_config import NO_TIMESTAMP_LIMIT, TopicConfig, describe_config, parse_topic_config
+from flyq.records.rewriting.stored_form import limits_timestamps
 from flyq.security.authz.authorizer import decide
 
 PAGE_PARTITIONS = 10_000
@@ -50,7 +51,9 @@ def describe_metadata(context: ClusterContext, request: ServiceRequest[MetadataR
     message = request.message
     image = context.image()
     page, next_page = select_topics(image, message.topics, message.after)
-    topics = [_info(context, topic) if isinstance(topic, TopicState) else _error_info(*topic) for topic in page]
+    topics = [
+        _info(context, topic, request.peer) if isinstance(topic, TopicState) else _error_info(*topic) for topic in page
+    ]
     return Reply(
         MetadataResponse(
             cluster_id=context.cluster_id,
@@ -63,7 +66,7 @@ def describe_metadata(context: ClusterContext, request: ServiceRequest[MetadataR
     )
 
 
-def _info(context: ClusterContext, topic: TopicState) -> TopicInfo:
+def _info(context: ClusterContext, topic: TopicState, peer: Peer) -> TopicInfo:
     config = parse_topic_config({**context.topic_defaults, **context.image().effective_configs(topic)})
     return TopicInfo(
         name=topic.name,
@@ -71,7 +74,20 @@ def _info(context: ClusterContext, topic: TopicState) -> TopicInfo:
         partitions=partition_infos(topic, context.image()),
         partitioner=config.partitioner,
         max_message_bytes=config.max_message_bytes,
+        needs_key=config.compacts,
+        may_write=_may(context, peer, Operation.WRITE, topic),
+        timestamp_range=_timestamp_range(config, context.wall_ms()) if limits_timestamps(config) else None,
     )
+
+
+def _may(context: ClusterContext, peer: Peer, operation: Operation, topic: TopicState) -> bool:
+    decision = decide(context.image().security, peer.principal, operation, ResourceKind.TOPIC, topic.name)
+    return decision.allowed and in_scope(peer, operation)
+
+
+def _timestamp_range(config: TopicConfig, now_ms: int) -> tuple[int, int]:
+    newest = min(now_ms + config.message_timestamp_after_max_ms, NO_TIMESTAMP_LIMIT)
+    return now_ms - config.message_timestamp_before_max_ms, newest
 
 
 def brokers(context: ClusterContext, image: MetadataImage, peer: Peer) -> list[BrokerInfo]:
@@ -188,7 +204,6 @@ def describe_topics(
 
 
 def _describe(context: ClusterContext, topic: TopicState, peer: Peer) -> TopicDescription:
-    reading = decide(context.image().security, peer.principal, Operation.READ, ResourceKind.TOPIC, topic.name)
     effective = describe_config(broker=context.topic_defaults, cluster=context.image().configs, topic=topic.configs)
     return TopicDescription(
         name=topic.name,
@@ -196,5 +211,5 @@ def _describe(context: ClusterContext, topic: TopicState, peer: Peer) -> TopicDe
         internal=is_internal(topic.name),
         configs={key: ConfigValue(value, origin) for key, (value, origin) in effective.items()},
         partitions=partition_infos(topic, context.image()),
-        may_read=reading.allowed and in_scope(peer, Operation.READ),
+        may_read=_may(context, peer, Operation.READ, topic),
     )

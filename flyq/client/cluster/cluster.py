@@ -20,7 +20,6 @@ from flyq.client.cluster.connection import Connection, Connector
 from flyq.client.cluster.hedging import AllFailed, RequestFailed, broker_errors, hedge
 from flyq.client.cluster.leader_watch import LeaderWatch
 from flyq.client.cluster.metadata import MetadataCache, TopicView
-from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.cluster.refresher import Refresher
 from flyq.client.cluster.silence import Silence
 from flyq.client.cluster.throttling import wait_for_quota
@@ -96,7 +95,6 @@ class Cluster:
         child used its parent's, brokers would discard new batches as duplicates."""
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
         """Callbacks for when a different cluster is found at this cluster's addresses."""
-        self.producers = ProducerRegistry()
         self.schemas: Any = None
         """The client's `SchemaCache`, once it needs one."""
         self.waits_in_full = False

@@ -34,6 +34,11 @@ class TopicView(msgspec.Struct, frozen=True):
     max_message_bytes: int
     leaderless: dict[int, str] = {}
     """The reason that a broker reported for each partition without a leader."""
+    needs_key: bool = False
+    may_write: bool = True
+    timestamp_range: tuple[int, int] | None = None
+    received_ms: int = 0
+    """This host's time when `timestamp_range` applied. The broker's clock may differ."""
 
     def no_leader_message(self, partition: int) -> str:
         """Return the error message for a partition without a leader."""
@@ -59,7 +64,7 @@ class MetadataCache:
         self.listeners: set[Callable[[str], None]] = set()
         """Called with the name of each topic in a response, after that topic's metadata has been cached."""
 
-    def apply(self, response: MetadataResponse, now: float = 0.0) -> bool:
+    def apply(self, response: MetadataResponse, now: float = 0.0, wall_ms: int = 0) -> bool:
         """Apply a response. Returns False, ignoring it, if it is older than the cache or from another cluster."""
         if self.cluster_id and response.cluster_id != self.cluster_id:
             return False
@@ -71,7 +76,7 @@ class MetadataCache:
         self.controller = response.controller
         self.brokers = {b.broker_id: BrokerAddress(b.broker_id, b.host, b.port) for b in response.brokers if b.port}
         for topic in response.topics:
-            self._apply_topic(topic, now)
+            self._apply_topic(topic, now, wall_ms)
             for listener in self.listeners:
                 listener(topic.name)
         return True
@@ -106,7 +111,7 @@ class MetadataCache:
         self.topics[topic] = msgspec.structs.replace(view, partitions=tuple(changed))
         return True
 
-    def _apply_topic(self, info: TopicInfo, now: float) -> None:
+    def _apply_topic(self, info: TopicInfo, now: float, wall_ms: int) -> None:
         if info.error:
             self.topics.pop(info.name, None)
             self.fetched_at.pop(info.name, None)
@@ -127,5 +132,6 @@ class MetadataCache:
                 view = cached_partitions[number]  # C1: `update_leader` has already cached a newer leader
             partitions.append(view)
         self.topics[info.name] = TopicView(
-            info.name, info.topic_id, tuple(partitions), info.partitioner, info.max_message_bytes, leaderless
-        )
+            info.name, info.topic_id, tuple(partitions), info.partitioner, info.max_message_bytes, leaderless,
+            info.needs_key, info.may_write, info.timestamp_range, wall_ms,
+        )  # fmt: skip

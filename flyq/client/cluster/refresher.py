@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from flyq.client.cluster.metadata import MetadataCache
 from flyq.client.events import Notifier
+from flyq.host.raw import wall_ms
 from flyq.model.errors import FlyqError, NotReady
 from flyq.model.limits import MAX_TOPICS_PER_REQUEST
 from flyq.model.messages.core import Message, MetadataRequest, MetadataResponse
@@ -92,7 +93,7 @@ class Refresher:
         """Apply a response to the cache. Raises `NotReady` if it is older than the cache (C1)."""
         assert isinstance(response, MetadataResponse)
         cache = self._cluster.cache
-        if not cache.apply(response, asyncio.get_running_loop().time()):
+        if not cache.apply(response, asyncio.get_running_loop().time(), wall_ms()):
             raise NotReady(
                 f"broker {broker} returned stale metadata: index {response.index} (cluster {response.cluster_id}) is "
                 f"older than the cached index {cache.index} (cluster {cache.cluster_id})"

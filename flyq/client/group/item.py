@@ -10,7 +10,6 @@ import msgspec
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.commit_tracker import CommitTracker
 from flyq.client.handlers.call import Sends
-from flyq.client.handlers.failure import Failure
 from flyq.client.handlers.outages import Outage
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import FlyqError
@@ -53,9 +52,7 @@ class Item(msgspec.Struct, eq=False):
         outage: The outage that has failed its latest attempt.
         uncounted: The number of attempts that do not count, because `Retry.outage_on` names their errors.
         sends: What its `UNCONFIRMED` attempt has sent.
-        failure: Why the sends of its unconfirmed attempt were not stored, until its task acts on that.
-        overtaken: Earlier records of its key that must be handled again, because a send of the first has failed. This
-            record then follows them again, and its attempt does not count.
+        has_returned: Whether its handler has returned and freed its key, and only its dead letter remains.
     """
 
     owned: AssignedPartition
@@ -69,8 +66,7 @@ class Item(msgspec.Struct, eq=False):
     outage: Outage | None = None
     uncounted: int = 0
     sends: Sends | None = None
-    failure: Failure | None = None
-    overtaken: list[Item] | None = None
+    has_returned: bool = False
 
     @property
     def attempt_number(self) -> int:

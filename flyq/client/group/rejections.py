@@ -13,21 +13,10 @@ from operator import attrgetter
 
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.outputs import Output, RecordOutput
+from flyq.client.refusals import CONTENT_ERRORS, TOPIC_ERRORS
 from flyq.model import errors
 from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB, MAX_PARTITIONS_PER_TRANSACTION
-
-TOPIC_ERRORS = (errors.InternalTopic, errors.InvalidName, errors.UnknownTopic)
-"""Errors that every record for the same output topic gets. A record is never to blame for `NotAuthorized`."""
-_CONTENT_ERRORS = (
-    errors.InvalidBatch,
-    errors.InvalidRecord,
-    errors.KeyRequired,
-    errors.RecordTooLarge,
-    errors.RejectedByValidator,
-    errors.UnknownPartition,
-    errors.UsageError,
-)
 
 MAX_CONTENT_REJECTIONS = 100
 MAX_TOPIC_REJECTIONS = 10
@@ -95,7 +84,7 @@ class Rejections:
             return entry.size >= _LARGE_OUTPUT
         if isinstance(error, errors.TransactionLimitReached):
             return len(entry.sends) > MAX_PARTITIONS_PER_TRANSACTION
-        return isinstance(error, _CONTENT_ERRORS)
+        return isinstance(error, CONTENT_ERRORS)
 
     def first_of_too_many(self, output: Output) -> tuple[AssignedPartition, RecordOutput] | None:
         """If too many records in a row were rejected, return the first of them that is in `output`."""

@@ -89,7 +89,7 @@ class GroupSession:
         self._standalone_seq = 0
         self._closing = False
         self._sends_heartbeats = False
-        self.gate = OutputGate(cluster.producers, NOT_COMMITTED)
+        self.gate = OutputGate(NOT_COMMITTED)
         self.gate.on_refusal = self._interrupt_reading
         self.committer = Committer(cluster, group.group_id, self._standalone_identity, self.gate, is_member=False)
         self._timer: asyncio.Task[None] | None = None
@@ -435,7 +435,7 @@ class GroupSession:
         """
         if self._closing:
             return
-        self._closing = True
+        self._closing = self.gate.is_closing = True
         now = self._loop.time()
         if self._timer is not None:
             self._timer.cancel()

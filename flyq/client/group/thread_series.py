@@ -81,7 +81,7 @@ class ThreadSeries(Series):
         try:
             self._lengths.add(now - call.started)
             item = call.item
-            if item.attempts != 1 or item.overtaken is not None or self._is_stopping():
+            if item.attempts != 1 or self._is_stopping():
                 return False
             unconfirmed = self._unconfirmed
             if unconfirmed is not None and not (call.may_defer and unconfirmed.has_room(self._succeeded_count + 1)):

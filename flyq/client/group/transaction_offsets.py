@@ -209,8 +209,9 @@ class TransactionOffsets:
 
     async def prepare(self, offsets: ChosenOffsets | None, *, sends: int) -> OffsetCommit:
         session, assignments = self._session, self._session.assignments
-        if await session.gate.check() is not None:
+        if (error := await session.gate.check()) is not None:
             session.gate.raise_if_refused()
+            raise error
         if session.undecided is not None:
             raise UsageError("another transaction is committing this consumer's offsets, or its outcome is unknown")
         if self._is_unread_since_rewind() and (sends or self._skips_records(offsets or {})):

@@ -23,7 +23,7 @@ from flyq.client.coroutines import CANCELLED_OPERATION, run_returned
 from flyq.client.events import log
 from flyq.client.handlers.call import Call, Caller, Sends, Series, current_call
 from flyq.client.handlers.callers import executor_caller, exit_fork
-from flyq.client.handlers.failure import ExecutorFailed, Failure, assess
+from flyq.client.handlers.failure import ExecutorFailed, Failure, after_return, assess
 from flyq.client.handlers.sends import TrackedSends, Unconfirmed
 from flyq.client.handlers.settings import RunSettings, Supervision
 from flyq.client.handlers.signature import checked_handler
@@ -139,6 +139,7 @@ class Attempts:
                     return None
                 if self.hung and self.is_hung(call.record):
                     return self._timeout(call, _NOT_CALLED)._replace(was_skipped=True)
+                sends = None  # until the handler has returned
                 try:
                     result = self._call_handler(call)
                     if self._is_awaitable(result) and (result := await result) is not None:
@@ -150,7 +151,7 @@ class Attempts:
                         token = None  # the task is being garbage collected, in another context
                         raise
                     if not (outcome := await self._failure(call, error)).is_pending:
-                        failure = outcome
+                        failure = after_return(outcome) if type(sends) is TrackedSends else outcome
                         break
                     await self._wait_for_schema(call, outcome)
                     continue
@@ -198,7 +199,7 @@ class Attempts:
         """Raise unless the handler's return counts. Return its sends, if the attempt must wait for them."""
         sends = call.sends
         if sends is not None and type(sends) is TrackedSends:
-            sends.task = None
+            sends.end_call()
         if _forks != self._forks:
             exit_fork(None)
         if call.lost_output is not None:
@@ -235,7 +236,7 @@ class Attempts:
         try:
             await call.sends.confirm()
         except (Exception, asyncio.CancelledError) as error:
-            failure = await self._failure(call, error)
+            failure = after_return(await self._failure(call, error))
             with self._spans.process(call.record, call.number):  # the attempt's own span has ended with its handler
                 self._spans.failed(call.record, failure.error, failure.summary)
         self._report(call, failure is None)
@@ -246,7 +247,7 @@ class Attempts:
         if _forks != self._forks:
             exit_fork(error)
         if type(call.sends) is TrackedSends:
-            call.sends.task = None
+            call.sends.end_call()
             call.sends.dismiss()
         if call.lost_output is not None:
             self._stop_run(call.lost_output)
@@ -343,6 +344,12 @@ class Attempts:
     def uses_default_executor(self) -> bool:
         """Whether an attempt without an outcome occupies one of its threads."""
         return any(_holds_thread(call) for call in self.running if not call.is_abandoned)
+
+    def claim_failures(self) -> None:
+        """Do as `TrackedSends.claim_failures` for the attempts in progress."""
+        for call in self.running:
+            if type(sends := call.sends) is TrackedSends:
+                sends.claim_failures()
 
     def lose_output(self, error: FlyqError) -> None:
         """Mark the attempts in progress, any of which may lack a record. Any thread may call this."""

@@ -17,14 +17,13 @@ from numbers import Integral
 from typing import Any, NamedTuple
 
 from flyq.client import tracing
-from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.coroutines import run_returned
 from flyq.client.events import log
 from flyq.client.handlers.call import Call, current_call
 from flyq.client.handlers.callers import exit_fork
 from flyq.client.handlers.child_messages import LENGTH_BYTES, Finished, Ready, frame
 from flyq.client.handlers.contexts import run_in_copy
-from flyq.client.handlers.failure import Failure, FailureLogger, assess
+from flyq.client.handlers.failure import Failed, Failure, FailureLogger, after_return, assess
 from flyq.client.handlers.remote_producer import AsyncRemoteProducer, RemoteProducer, Request
 from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.signature import is_async
@@ -112,9 +111,8 @@ class ChildServer:
         self._log_failure = log_failure
         self._runner = runner
         self._is_retired = False
-        producers = ProducerRegistry()
-        producers.watches_process = True
-        self._gate = OutputGate(producers, NOT_FINISHED)
+        self._gate = OutputGate(NOT_FINISHED)
+        self._gate.is_closing = True  # each check follows the end of a call, and counts towards its time limit
 
     def retire(self) -> None:
         """Have this process replaced after the call in progress."""
@@ -172,7 +170,7 @@ class ChildServer:
             if os.getpid() != self._channel.pid:
                 exit_fork(None)
             if producer is not None:
-                producer.run_callbacks()
+                producer.after_return()
             if call.lost_output is not None:
                 raise call.lost_output
         except BaseException as error:
@@ -209,12 +207,20 @@ class ChildServer:
             await run_returned(await result)
             if sends is not None and os.getpid() == self._channel.pid:
                 await asyncio.sleep(0)  # starts the tasks that the handler has created
-                await sends.finish_calls()
+                await self._finish_sends(sends)
         except BaseException as error:
             raised = error
         if os.getpid() != self._channel.pid:
             exit_fork(raised)
         return raised
+
+    async def _finish_sends(self, sends: TrackedSends) -> None:
+        try:
+            await sends.finish_calls()
+        except Exception as error:
+            call = current_call.get()
+            assert call is not None
+            raise Failed(after_return(assess(error, call, self._retry))) from None
 
 
 class _ChildProducer(RemoteProducer):

@@ -169,7 +169,7 @@ class ChildPool:
         try:
             message = await child.exchange((call.record, call.number))
             if call.sends is not None:
-                server = ProducerServer(call.sends.producer)
+                server = ProducerServer(call.sends)
                 while isinstance(message, Request):
                     message = await child.exchange(await _respond(server, message))
         except BaseException as error:

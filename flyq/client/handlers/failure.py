@@ -14,10 +14,11 @@ from flyq.client.decoder_outages import unavailable_schema
 from flyq.client.error_causes import members_of, with_causes
 from flyq.client.handler_batches import undecodable_index
 from flyq.client.handlers.call import Call
-from flyq.client.handlers.verdict import Verdict, classify, is_caused_by
+from flyq.client.handlers.verdict import Verdict, classify, explicit_causes, is_caused_by
 from flyq.client.producer.attempt import OUTPUT_TOPIC
 from flyq.client.producer.misuse import affects_every_record
 from flyq.client.records import ConsumerRecord
+from flyq.client.refusals import DESTINATION, is_about_destination, is_refusal
 from flyq.client.retry import Retry
 from flyq.model.errors import (
     ClientClosed,
@@ -170,16 +171,36 @@ def assess(error: BaseException, call: Call, retry: Retry) -> Failure:
     is_misuse = _or_default(lambda: affects_every_record(error), False)
     is_closed = any(isinstance(cause, ClientClosed) for cause in causes)
     may_pass = not is_misuse and not is_closed  # waiting repairs neither, whatever `outage_on` names
+    lacks_destination = _or_default(lambda: any(map(_lacks_destination, explicit_causes(error))), False)
     return describe(error)._replace(
-        is_retriable=verdict.is_retriable,
+        is_retriable=verdict.is_retriable and (not lacks_destination or verdict.delay is not None),
         delay=verdict.delay,
-        affects_every_record=is_misuse,
+        affects_every_record=is_misuse or lacks_destination,
         is_closed=is_closed,
         output_errors=_or_default(lambda: tuple(cause for cause in causes if OUTPUT_TOPIC in cause.details), ()),
         log_scope=call.log_scope,
         is_decoder_outage=verdict.is_decoder_outage,
         is_declared_outage=may_pass and verdict.is_declared_outage,
         is_refusal=_or_default(lambda: is_caused_by(error, _REFUSALS), False),
+    )
+
+
+def _lacks_destination(error: BaseException) -> bool:
+    return isinstance(error, FlyqError) and DESTINATION in error.details
+
+
+def after_return(failure: Failure) -> Failure:
+    """Make the failure of a handler's output final, because a handler that has returned is not called again.
+
+    The record becomes a dead letter, unless the output's destination or an outage is the cause.
+    """
+    error = failure.error
+    is_blameless = isinstance(error, FlyqError) and (is_about_destination(error) or not is_refusal(error))
+    return failure._replace(
+        is_retriable=False,
+        delay=None,
+        is_declared_outage=False,
+        affects_every_record=failure.affects_every_record or is_blameless,
     )
 
 

@@ -6,44 +6,62 @@ import asyncio
 import inspect
 from collections.abc import Callable, Generator, Mapping
 from datetime import timedelta
+from threading import get_ident
 from typing import Any, NamedTuple
 
 from flyq.client.arguments import to_seconds
 from flyq.client.coroutines import start_returned, wait_for_started
 from flyq.client.events import log
+from flyq.client.handlers.call import Sends
+from flyq.client.handlers.sends import TrackedSends
 from flyq.client.producer.batch import Delivery
+from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import as_sequence
 from flyq.model.errors import FlyqError
 
 
 class Request(NamedTuple):
-    """A call of a producer's method, or with `delivery`, a wait for the delivery with that number."""
+    """A call of a producer's method, or a wait for a delivery.
+
+    Attributes:
+        delivery: The number of that delivery. With the method "checked", that of a `SendResults` that was checked.
+        is_from_pool: Whether another thread than the handler's makes the call.
+    """
 
     method: str
     args: tuple[Any, ...] = ()
     kwargs: dict[str, Any] = {}  # noqa: RUF012
     delivery: int | None = None
+    is_from_pool: bool = False
 
 
 class ProducerServer:
     """Serves the requests of one attempt, in the event loop."""
 
-    def __init__(self, producer: Any) -> None:
-        self._producer = producer
-        self._deliveries: list[Delivery] = []
+    def __init__(self, sends: Sends) -> None:
+        self._sends = sends
+        self._producer = sends.producer
+        self._results: list[Any] = []
 
     async def serve(self, request: Request) -> Any:
         if request.delivery is not None:
-            return await _outcome(self._deliveries[request.delivery], *request.args)
+            result = self._results[request.delivery]
+            return result.first_error if request.method == "checked" else await _outcome(result, *request.args)
         member = getattr(self._producer, request.method)
-        result = member(*request.args, **request.kwargs) if callable(member) else member
-        if inspect.iscoroutine(result):
-            result = await result
-        if isinstance(result, Delivery):
-            self._deliveries.append(result)
-            return len(self._deliveries) - 1
-        return result
+        try:
+            result = member(*request.args, **request.kwargs) if callable(member) else member
+            if inspect.iscoroutine(result):
+                result = await result
+        except FlyqError as error:
+            if request.is_from_pool and request.method in ("send", "send_nowait") and type(self._sends) is TrackedSends:
+                self._sends.add_refusal(error)
+            raise
+        if not isinstance(result, Delivery | SendResults):
+            return result
+        self._results.append(result)
+        number = len(self._results) - 1
+        return number if isinstance(result, Delivery) else (number, result)
 
 
 async def _outcome(delivery: Delivery, timeout: float | None) -> RecordMetadata | FlyqError | None:
@@ -60,7 +78,10 @@ class RemoteProducer:
     """Has the sending methods of `flyq.sync.Producer`. `request` blocks until a `ProducerServer` has responded."""
 
     def __init__(self, request: Callable[[Request], Any]) -> None:
+        self.thread: int | None = get_ident()
+        """That of the handler."""
         self._request = request
+        self._failed_results: dict[int, SendResults] = {}
         self._callbacks: list[tuple[RemoteDelivery, Callable[[RemoteDelivery], object]]] = []
 
     def __getattr__(self, name: str) -> Any:
@@ -78,13 +99,15 @@ class RemoteProducer:
         return self._send("send_and_wait", topic, value, options)
 
     def _send(self, method: str, topic: str, value: Any, options: dict[str, Any]) -> Any:
-        return self._request(Request(method, (topic, value), options))
+        return self._request(Request(method, (topic, value), options, is_from_pool=get_ident() != self.thread))
 
     def send_many(self, topic: str, records: Any, **options: Any) -> Any:
         # A generator is application code, which must not run in the event loop.
-        return self._send(
-            "send_many", topic, records if isinstance(records, Mapping) else as_sequence(records), options
-        )
+        records = records if isinstance(records, Mapping) else as_sequence(records)
+        number, results = self._send("send_many", topic, records, options)
+        if results._peek_error() is not None:
+            self._failed_results[number] = results
+        return results
 
     def room(self, size: int = 1) -> None:
         self._request(Request("room", (size,)))
@@ -92,6 +115,13 @@ class RemoteProducer:
     def flush(self, timeout_ms: int | timedelta | None = None) -> None:
         self._request(Request("flush", (timeout_ms,)))
         self.run_callbacks()
+
+    def after_return(self) -> None:
+        """Complete the handler's call. A child process has checked only copies of its results."""
+        self.run_callbacks()
+        for number, results in self._failed_results.items():
+            if results._is_checked:
+                self._request(Request("checked", delivery=number))
 
     def run_callbacks(self) -> None:
         """Wait for the deliveries that have callbacks, and call those."""

@@ -24,7 +24,7 @@ from flyq.client.handlers.default_executor import DefaultExecutor
 from flyq.client.handlers.failure import Failed, Failure, describe
 from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.handlers.unconfirmed import UnconfirmedInputs
+from flyq.client.handlers.unconfirmed import UnconfirmedAttempts, UnconfirmedInputs
 from flyq.client.output_gate import OutputGate
 from flyq.client.producer.misuse import stop_current_run
 from flyq.client.records import ConsumerRecord
@@ -38,6 +38,9 @@ from flyq.model.errors import ClientClosed, DeliveryFailed, FlyqError, HandlerFa
 T = TypeVar("T")
 
 _MAX_NAMED_RECORDS = 100
+_OUTAGE_WARNING_SECONDS = 60.0
+_OUTAGE_REPORT_SECONDS = 5.0
+"""A producer reports an outage more often than this, for as long as it lasts."""
 _CHECK_SECONDS = 0.5
 _HAND_OVER_SECONDS = 1.0
 """How long a task that a handler has started waits for that handler when it closes its reader."""
@@ -103,6 +106,8 @@ class HandlerRun(ABC):
         """The first failed send for which the gate refuses."""
         self._possible_readers: list[ConsumerRecord] = []
         """The records that have been running since that was noticed. Their handlers may still read the failure."""
+        self._unconfirmed: UnconfirmedAttempts[Any, Any] | None = None
+        self._outage_reported_at = self._outage_logged_at = -inf
 
     @abstractmethod
     def _begin_run(self) -> None: ...
@@ -146,6 +151,9 @@ class HandlerRun(ABC):
         remove_sigterm_handler = self._on_sigterm() if self._settings.handle_sigterm else None
         poll_task = self._loop.create_task(self._poll_loop(), name="flyq-run")
         stopping = self._loop.create_task(self._stopping.wait())
+        producer = self._settings.producer
+        producer_runs = set() if producer is None else producer._timeout_fence.runs
+        producer_runs.add(self._awaits_output)
         try:
             await asyncio.wait([poll_task, stopping], return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -160,6 +168,7 @@ class HandlerRun(ABC):
                 raise
             finally:
                 checks.cancel()
+                producer_runs.discard(self._awaits_output)
                 if remove_sigterm_handler is not None:
                     remove_sigterm_handler()
             while self._closing_tasks:
@@ -270,7 +279,28 @@ class HandlerRun(ABC):
             self._unblocked_at = now
         elif self._is_supervised or now - self._unblocked_at >= max(limit, _MIN_HUNG_SECONDS):
             self._stop_as_blocked()
+        if self._gate.failures.unread():
+            self.attempts.claim_failures()
+            if self._unconfirmed is not None:
+                self._unconfirmed.claim_failures()
         self._stop_if_output_failed()
+
+    def _unfinished_attempts(self) -> int:
+        return len(self.attempts.running) + (0 if self._unconfirmed is None else self._unconfirmed.window.used)
+
+    def _awaits_output(self, cause: str) -> bool:
+        """Return whether the producer must outlast an outage. It calls this, possibly in another thread."""
+        if not self._unfinished_attempts():
+            return False
+        self._outage_reported_at = now = boot_time()
+        if now >= self._outage_logged_at + _OUTAGE_WARNING_SECONDS:
+            self._outage_logged_at = now
+            log.warning("the handlers' output waits until an outage ends, or for delivery_timeout_ms if set: %s", cause)
+        return True
+
+    def outage_waiting_count(self) -> int:
+        """Return the number of records that wait for the end of an outage."""
+        return self._unfinished_attempts() if boot_time() < self._outage_reported_at + _OUTAGE_REPORT_SECONDS else 0
 
     def _stop_if_output_failed(self) -> None:
         """End the run once a failed send is still unread after the handlers that could have read it."""

@@ -8,7 +8,7 @@ cdef object _get_running_loop, complete_send, current_task, get_ident
 
 @cython.final
 cdef class _SharedSend:
-    cdef readonly object result
+    cdef readonly object result, sender
 
 
 @cython.final
@@ -20,19 +20,19 @@ cdef class TrackedSends:
     cdef dict _calls
     cdef tuple _failed_tasks
     cdef readonly bint _is_closed
-    cdef bint _is_blocking, _has_warned, _is_dismissed
+    cdef bint _is_blocking, _has_warned, _is_dismissed, _has_ended, _has_shared
 
     cpdef only_delivery(self)
-    cpdef bint is_called_by_handler(self) except -1
-    cpdef add(self, result, bint is_own)
+    cpdef sender(self)
+    cpdef end_call(self)
+    cpdef add(self, result, sender)
     cpdef expect(self, send, tuple args, dict kwargs)
 
 
 @cython.final
 cdef class SendCall:
     cdef TrackedSends sends
-    cdef object send, kwargs
+    cdef object send, kwargs, sender
     cdef tuple args
-    cdef bint is_own
 
-    cdef int _fill(self, TrackedSends sends, send, tuple args, kwargs, bint is_own) except -1
+    cdef int _fill(self, TrackedSends sends, send, tuple args, kwargs, sender) except -1

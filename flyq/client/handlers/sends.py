@@ -12,46 +12,49 @@ from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
 from flyq.client.events import log
-from flyq.client.handlers.awaited_tasks import has_unretrieved_error, is_awaited_only_by
 from flyq.client.handlers.proxies import BlockingTrackedProducer, TrackedProducer, complete_send
 from flyq.client.producer.appender import Appender
-from flyq.client.producer.batch import Batch, Delivery, copy_without_traceback
+from flyq.client.producer.batch import Batch, Delivery
 from flyq.client.producer.failures import failure_of
 from flyq.client.producer.misuse import NOT_AWAITED
 from flyq.client.producer.producer import PLAIN_SEND
 from flyq.client.producer.results import SendResults, dismiss_parts
 from flyq.client.records import RecordMetadata
+from flyq.client.refusals import is_refusal
 from flyq.model.errors import FlyqError, UsageError
 
 if TYPE_CHECKING:
     from flyq.client.serialization import Record
 
 _LATE_SEND = "a handler's producer was used after the handler had returned, so its record does not wait for this send"
+_AFTER_CALL = object()
 
 
 class _SharedSend:
     """The result of a send that may be the output of another record. Its failure stays unread, for the `OutputGate`."""
 
-    __slots__ = ("result",)
+    __slots__ = ("result", "sender")
 
-    def __init__(self, result: Any) -> None:
+    def __init__(self, result: Any, sender: Any) -> None:
         self.result = result
+        self.sender = sender
 
 
 class TrackedSends:
     """The sends of one attempt, through an asyncio or a blocking producer.
 
-    An error that a method raises is the handler's to catch. Errors in deliveries and results fail the attempt. They
-    count as read only if the handler itself has made the send, because other code may send for other records too.
+    An error that a method raises is the handler's to catch. Errors in deliveries and results fail the attempt if
+    the handler has made the send: itself, in a thread during its call, or in a task that has ended by the end of its
+    call. Other code may send for other records too.
 
     Attributes:
-        task: The handler's task, until the handler returns.
-        thread: The same for the thread of a plain function.
+        task: The handler's task.
+        thread: The thread of a plain function.
     """
 
     __slots__ = (
-        "__weakref__", "_calls", "_failed_tasks", "_has_warned", "_is_blocking", "_is_closed", "_is_dismissed",
-        "_results", "_target", "started", "task", "thread",
+        "__weakref__", "_calls", "_failed_tasks", "_has_ended", "_has_shared", "_has_warned", "_is_blocking",
+        "_is_closed", "_is_dismissed", "_results", "_target", "started", "task", "thread",
     )  # fmt: skip
 
     def __init__(
@@ -63,6 +66,7 @@ class TrackedSends:
         self._calls: dict[SendCall, Coroutine[Any, Any, Any]] = {}  # the sends that have not returned
         self._failed_tasks: tuple[asyncio.Task[Any] | None, ...] = ()
         self._is_closed = self._has_warned = self._is_dismissed = False
+        self._has_ended = self._has_shared = False
 
     @staticmethod
     def of(attempt: Unconfirmed, started: float) -> TrackedSends:
@@ -82,31 +86,50 @@ class TrackedSends:
             return None
         return result if type(result := self._results[0]) is Delivery else None
 
-    def is_called_by_handler(self) -> bool:
-        """Whether the caller is the running handler, or a task for which only that handler waits."""
-        if self.thread is not None and self.thread == get_ident():
-            return True
-        if (owner := self.task) is None or (loop := _get_running_loop()) is None:
-            return False
+    def sender(self) -> Any:
+        """Return None if the caller counts as the handler, and otherwise its task or `_AFTER_CALL`."""
+        if self._has_ended:
+            return _AFTER_CALL
+        if (loop := _get_running_loop()) is None or (self.thread is not None and self.thread == get_ident()):
+            return None
         task = current_task(loop)
-        return task is owner or (task is not None and is_awaited_only_by(task, owner))
+        return None if task is self.task else task or _AFTER_CALL
 
-    async def run_for_handler(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Await a request for which the handler's thread waits."""
-        owner = self.task
-        self.task = asyncio.current_task()
-        try:
-            return await work
-        finally:
-            self.task = owner
+    def end_call(self) -> None:
+        """Note that the handler has returned or raised."""
+        if self._has_shared or self._calls:
+            self._adopt_ended_tasks()
+        self._has_ended = True
+        self.task = None
 
-    def add(self, result: Any, is_own: bool) -> Any:
-        """Track what a send has returned. `is_own` says that the handler has made it. Thread-safe."""
+    def _adopt_ended_tasks(self) -> None:
+        if self._has_ended:
+            return
+        for index, result in enumerate(self._results):
+            if type(result) is _SharedSend and _has_ended(result.sender):
+                self._results[index] = result.result
+        call: SendCall
+        for call in self._calls.copy():
+            if _has_ended(call.sender):
+                call.sender = None
+
+    def claim_failures(self) -> None:
+        """Count the failures of the handler's sends so far as read, so that they stop nobody else."""
+        self._adopt_ended_tasks()
+        for result in self._results.copy():
+            if type(result) is not _SharedSend and isinstance(_peek(result), FlyqError):
+                _dismiss(result)
+
+    def add(self, result: Any, sender: Any) -> Any:
+        """Track what a send has returned, with the result of `sender` at its call. Thread-safe."""
         if type(result) is RecordMetadata:
             pass
+        elif not self._is_closed and sender is None:
+            self._results.append(result)
         elif not self._is_closed:
-            self._results.append(result if is_own else _SharedSend(result))
-        elif self._is_dismissed and is_own:
+            self._has_shared = True
+            self._results.append(_SharedSend(result, sender))
+        elif self._is_dismissed and sender is None:
             _dismiss(result)
         elif not self._has_warned:
             self._has_warned = True
@@ -127,7 +150,17 @@ class TrackedSends:
 
     def call(self, send: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Make a send that needs no `await`."""
-        return self.add(send(*args, **kwargs), self.is_called_by_handler())
+        try:
+            return self.add(send(*args, **kwargs), self.sender())
+        except FlyqError as error:
+            if self.thread is not None and self.thread != get_ident():
+                self.add_refusal(error)
+            raise
+
+    def add_refusal(self, error: FlyqError) -> None:
+        """Fail the attempt with the error of a send in a pool's thread, because nothing may look at its future."""
+        if is_refusal(error) and not self._is_closed:
+            self._results.append(Delivery(Batch.failed("", 1, error), 0))
 
     def expect_record(self, record: Record) -> Coroutine[Any, Any, Any]:
         """Like `expect`, for the producer's `send`."""
@@ -136,7 +169,7 @@ class TrackedSends:
     def expect(self, send: Any, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Coroutine[Any, Any, Any]:
         """Return a coroutine for the send, which the handler must await. Without `kwargs`, `args` is a `Record`."""
         call: SendCall = SendCall.__new__(SendCall)
-        call._fill(self, send, args, kwargs, self.is_called_by_handler())
+        call._fill(self, send, args, kwargs, self.sender())
         coroutine = complete_send(call)
         self._calls[call] = coroutine
         return coroutine
@@ -178,7 +211,7 @@ class TrackedSends:
         while self._calls and self._calls_in(CORO_RUNNING, CORO_SUSPENDED):  # noqa: ASYNC110
             await asyncio.sleep(0.005)
         for task in self._failed_tasks:
-            if task is not None and has_unretrieved_error(task):
+            if task is not None and _has_unretrieved_error(task):
                 task.result()
 
     def _calls_in(self, *states: str) -> list[Coroutine[Any, Any, Any]]:
@@ -194,10 +227,10 @@ class TrackedSends:
 class SendCall:
     """A call of a send method, which `complete_send` carries out when it is awaited. See `TrackedSends.expect`."""
 
-    __slots__ = ("args", "is_own", "kwargs", "send", "sends")
+    __slots__ = ("args", "kwargs", "send", "sender", "sends")
 
-    def _fill(self, sends: TrackedSends, send: Any, args: tuple[Any, ...], kwargs: Any, is_own: bool) -> None:
-        self.sends, self.send, self.args, self.kwargs, self.is_own = sends, send, args, kwargs, is_own
+    def _fill(self, sends: TrackedSends, send: Any, args: tuple[Any, ...], kwargs: Any, sender: Any) -> None:
+        self.sends, self.send, self.args, self.kwargs, self.sender = sends, send, args, kwargs, sender
 
     def try_at_once(self) -> Delivery | None:
         """Append the record without the coroutine of `Producer.send`, if that would do nothing else."""
@@ -214,7 +247,7 @@ class SendCall:
             self.sends.add_failed_task()
             raise
         if delivery is not None:
-            self.sends.add(delivery, self.is_own)
+            self.sends.add(delivery, self.sender)
             self.sends._calls.pop(self, None)
         return delivery
 
@@ -227,7 +260,7 @@ class SendCall:
                 result = await self.send(
                     topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
                 )
-            return self.sends.add(result, self.is_own)
+            return self.sends.add(result, self.sender)
         except Exception:
             self.sends.add_failed_task()
             raise
@@ -274,6 +307,15 @@ def _drop_stored(results: list[Any]) -> None:
     results.append(result)
 
 
+def _has_ended(sender: Any) -> bool:
+    return isinstance(sender, asyncio.Future) and sender.done()
+
+
+def _has_unretrieved_error(task: asyncio.Task[Any]) -> bool:
+    """Whether the task has ended, and may have an exception that nothing has retrieved. True if that is not known."""
+    return task.done() and not task.cancelled() and getattr(task, "_log_traceback", True)
+
+
 def _dismiss(result: Any) -> None:
     if isinstance(result, SendResults):
         dismiss_parts(result._parts)
@@ -286,7 +328,7 @@ def _errors_of(result: Any) -> list[FlyqError]:
     if type(result) is _SharedSend:
         outcomes = [_peek(result.result)]
     elif isinstance(result, SendResults):
-        outcomes = result if result.first_error else ()
+        outcomes = result._list() if result._peek_error() else ()
     else:
         outcomes = [result.exception()] if result.done else ()
     return [outcome for outcome in outcomes if isinstance(outcome, FlyqError)]
@@ -303,10 +345,8 @@ async def _confirm(result: Any) -> None:
     if type(result) is _SharedSend:
         if not isinstance(result.result, SendResults):
             await _wait_until_done(result.result)
-        if isinstance(outcome := _peek(result.result), FlyqError):
-            raise copy_without_traceback(outcome)
     elif isinstance(result, SendResults):
-        if (error := result.first_error) is not None:
+        if not result._is_checked and (error := result.first_error) is not None:
             raise error
     elif hasattr(result, "__await__"):
         await result

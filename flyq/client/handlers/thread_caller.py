@@ -20,7 +20,6 @@ from flyq.client.handlers.remote_producer import ProducerServer, RemoteProducer,
 from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.producer.misuse import misuse
-from flyq.client.producer.origins import own_origin
 from flyq.client.records import AnyRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time
@@ -63,7 +62,7 @@ class ThreadCaller:
     async def __call__(self, call: Call) -> Any:
         remote = None
         if call.sends is not None and not self._settings.has_blocking_producer and call.sends.producer is not None:
-            server = ProducerServer(call.sends.producer)
+            server = ProducerServer(call.sends)
             loop = asyncio.get_running_loop()
             remote = RemoteProducer(partial(_request_from_thread, server, loop, copy_context(), call))
         record = None if self._decodes_in_thread else self._decode(call)
@@ -96,8 +95,6 @@ class ThreadCaller:
         call.thread = threading.get_ident()
         call.started = boot_time()
         call.is_queued = False
-        if self._take_next is not None:
-            caller.context.run(own_origin, None)  # otherwise each call that sends would create one
         call_handler = partial(self._call_handler, call, record, remote)
         try:
             return self._call_series(call, call_handler, caller.for_this_thread(call))
@@ -116,6 +113,8 @@ class ThreadCaller:
         """Return the handler's result if that is a coroutine."""
         if type(sends := call.sends) is TrackedSends:
             sends.thread = call.thread
+        if remote is not None:
+            remote.thread = call.thread
         producer = remote if remote is not None or sends is None else sends.producer
         try:
             if record is None:
@@ -128,7 +127,7 @@ class ThreadCaller:
             if result is not None and inspect.iscoroutine(result):
                 return result
             if remote is not None:
-                remote.run_callbacks()
+                remote.after_return()
         except BaseException as error:
             if os.getpid() != self._pid:
                 exit_fork(error)
@@ -136,6 +135,8 @@ class ThreadCaller:
         finally:
             if type(sends) is TrackedSends:
                 sends.thread = None
+        if type(sends) is TrackedSends and remote is None:  # otherwise only the event loop uses them
+            sends.end_call()
         return None
 
 
@@ -148,7 +149,4 @@ def _request_from_thread(
         raise UsageError("the handler's attempt has ended, so its producer sends no more records")
     # The handler's own context has its current span, but a thread that it started may have none.
     context = copy_context() if current_call.get() is call else context.copy()
-    work = server.serve(request)
-    if type(call.sends) is TrackedSends and call.sends.is_called_by_handler():
-        work = call.sends.run_for_handler(work)
-    return context.run(asyncio.run_coroutine_threadsafe, work, loop).result()
+    return context.run(asyncio.run_coroutine_threadsafe, server.serve(request), loop).result()

@@ -143,6 +143,13 @@ class UnconfirmedAttempts(ABC, Generic[S, T]):
             self.hasten()
             await waiter
 
+    def claim_failures(self) -> None:
+        """Do as `TrackedSends.claim_failures` for all attempts."""
+        self.collect()
+        for returned in self:
+            for each in returned.sends:
+                TrackedSends.of(each, 0.0).claim_failures()
+
     def abandon(self) -> None:
         """Confirm no more attempts. The run cancels the task itself."""
         self._is_abandoned = True
@@ -154,14 +161,10 @@ class UnconfirmedAttempts(ABC, Generic[S, T]):
         self._round.clear()
         self._next_round.clear()
         for returned in abandoned:
-            self._discard(returned.sends)
+            self.window.used -= len(returned.sends)
+            for each in returned.sends:
+                TrackedSends.of(each, 0.0).dismiss()  # the next run handles their records again
         return abandoned
-
-    def _discard(self, sends: list[Unconfirmed]) -> None:
-        """Count the failures of these attempts as read, because their records will be handled again."""
-        self.window.used -= len(sends)
-        for each in sends:
-            TrackedSends.of(each, 0.0).dismiss()
 
     # -- the task --------------------------------------------------------------------------------------------
 
@@ -223,7 +226,6 @@ class UnconfirmedAttempts(ABC, Generic[S, T]):
         if failure is None:
             self._on_stored(returned.source, [item])
         else:
-            self.window.failed()
             self._on_failure(returned.source, item, failure)
         self._on_progress()
         return failure is None

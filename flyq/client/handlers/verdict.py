@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from gzip import BadGzipFile
 from typing import NamedTuple
 
@@ -55,14 +56,17 @@ def _next_attempt(
     return any(isinstance(each, Exception) and retry.may_follow(call.number, each) for each in candidates), None
 
 
-def is_caused_by(error: BaseException | None, kinds: Kinds, depth: int = 0) -> bool:
-    """Follows only explicit causes. If `run` is called in an `except` block, every error has that block's context."""
+def is_caused_by(error: BaseException, kinds: Kinds) -> bool:
+    return any(isinstance(cause, kinds) for cause in explicit_causes(error))
+
+
+def explicit_causes(error: BaseException | None, depth: int = 0) -> Iterator[BaseException]:
+    """Stops at a `Fail`. Omits contexts, because if `run` is called in an `except` block, every error has one."""
     if error is None or isinstance(error, Fail) or depth > _MAX_CAUSE_DEPTH:
-        return False
-    if isinstance(error, kinds):
-        return True
-    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else [error.__cause__]
-    return any(is_caused_by(each, kinds, depth + 1) for each in inner)
+        return
+    yield error
+    for inner in error.exceptions if isinstance(error, BaseExceptionGroup) else [error.__cause__]:
+        yield from explicit_causes(inner, depth + 1)
 
 
 def _is_io_error(error: BaseException) -> bool:

@@ -51,7 +51,3 @@ class Window:
         self.is_slow = throttle_seconds > 0 or seconds > self._target / _GROWTH
         fitting = ceil(count * self._target / max(seconds, self._target / _GROWTH))
         self.size = min(self.size, fitting) if seconds > self._target else max(self.size, min(fitting, MAX_SIZE))
-
-    def failed(self) -> None:
-        """Begin again with the smallest size, because each further failure can repeat a whole window of records."""
-        self.size = 1

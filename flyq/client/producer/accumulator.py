@@ -28,6 +28,7 @@ from flyq.client.producer.sequences import (
     resolve_uncertainty,
 )
 from flyq.client.producer.timeout_fence import TimeoutFence, fenced_error
+from flyq.client.refusals import for_destination, is_about_destination
 from flyq.client.retry import Backoff
 from flyq.model.errors import (
     ClientClosed,
@@ -68,12 +69,13 @@ class Accumulator(Buffer):
 
     With `expires_on_stall`, a batch outlives its deadline unless delivery has stalled. The `Sender` sets `progress_at`
     when a broker acknowledges records, or delays them because of a quota. Refusing invalid records is progress too.
+    It also clears `has_unreported_failures`, which tells other threads that an empty buffer does not prove success.
     """
 
     __slots__ = (
         "_active", "_backoff", "_batch_size", "_delivery_timeout", "_expire_at", "_expires_on_stall", "_finished_bytes",
-        "_linger", "_loop", "adaptive", "codec", "explain", "fence", "progress_at", "queue_for_compression",
-        "recreated", "sequencer", "wake_at",
+        "_linger", "_loop", "_raises_failures", "adaptive", "codec", "explain", "fence", "has_unreported_failures",
+        "progress_at", "queue_for_compression", "recreated", "sequencer", "wake_at",
     )  # fmt: skip
 
     def __init__(
@@ -88,6 +90,7 @@ class Accumulator(Buffer):
         codec: int = NONE,
         sequencer: Sequencer | None = None,
         expires_on_stall: bool = False,
+        raises_failures: bool = False,
     ) -> None:
         super().__init__(buffer_memory, max_request_bytes)
         self.sequencer = sequencer
@@ -99,6 +102,8 @@ class Accumulator(Buffer):
         self._expire_at = _NEVER  # when `expire` must next look at the batches
         self._delivery_timeout = delivery_timeout
         self._expires_on_stall = expires_on_stall
+        self._raises_failures = raises_failures
+        self.has_unreported_failures = False
         self.progress_at = -_NEVER
         self._backoff = backoff
         self.codec = codec
@@ -414,13 +419,18 @@ class Accumulator(Buffer):
         expired: list[Batch] = []
         if now < self._expire_at:
             return expired
-        for queue in list(self._active):
-            if not self._expires_on_stall or self._is_stalled(queue, now):
+        due = [queue for queue in self._active if not self._expires_on_stall or self._is_stalled(queue, now)]
+        if due and not self.outlasts_outage(self._explain("the producer makes no progress", due)):
+            for queue in due:
                 expired += self._give_up(queue, now, self._timeout_error)
         self._expire_at = min((batch.deadline for batch in self.unfinished()), default=_NEVER)
         if self._expires_on_stall and self._expire_at <= now:
             self._expire_at = now + self._delivery_timeout / _STALL_CHECKS_PER_TIMEOUT
         return expired
+
+    def outlasts_outage(self, cause: str) -> bool:
+        """Whether records keep waiting after the default delivery timeout."""
+        return self._expires_on_stall and self.fence.is_awaited(cause)
 
     def fail_fenced(self) -> list[Batch]:
         """Fail and return the batches of the partitions that `fence` covers.
@@ -567,9 +577,15 @@ class Accumulator(Buffer):
             {"outcome": "unknown" if batch.unknown else "not written", "attempts": batch.attempts},
         )
 
+    def before_failure(self, topic: str, partition: int, error: FlyqError, affects_topic: bool) -> FlyqError:
+        """Note that records are about to fail, and return their error."""
+        self.fence.before_failure(topic, partition, error)
+        return for_destination(error, topic) if affects_topic and self._raises_failures else error
+
     def _finish(self, batch: Batch, base_offset: int, error: FlyqError | None) -> None:
         if error is not None:
-            self.fence.before_failure(batch.topic, batch.partition, error)
+            self.has_unreported_failures = True
+            error = self.before_failure(batch.topic, batch.partition, error, is_about_destination(error))
         self.buffered -= batch.size
         self._finished_bytes += batch.size
         batch.finish(base_offset, error)

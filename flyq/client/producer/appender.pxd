@@ -1,11 +1,10 @@
 cimport cython
 
-from flyq.client.producer cimport checked_record
+from flyq.client.producer cimport callers, checked_record
 from flyq.client.producer.buffer cimport Buffer
 from flyq.client.producer.checked_record cimport CheckedRecord
 from flyq.client.producer.columns cimport RecordColumns
 from flyq.client.producer.routing cimport Router
-from flyq.client.producer.send_notes cimport SendNotes
 from flyq.host cimport raw
 
 cdef object Delivery
@@ -18,7 +17,7 @@ cdef class Appender:
     cdef Buffer _buffer
     cdef dict _topics
     cdef object _open_batch
-    cdef SendNotes _notes
 
     cpdef send(self, topic, value, key, headers, partition, timestamp)
     cdef RecordColumns _try_append(self, CheckedRecord record, raw.i64 timestamp)
+    cdef RecordColumns _append_to(self, Router topic, CheckedRecord record, raw.i64 timestamp)

@@ -8,14 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flyq.client.producer import checked_record
+from flyq.client.producer import callers, checked_record
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.buffer import Buffer
 from flyq.client.producer.checked_record import CheckedRecord
 from flyq.client.producer.columns import RecordColumns
 from flyq.client.producer.routing import Router
-from flyq.client.producer.send_notes import SendNotes
 from flyq.host import raw
 
 _NO_TIMESTAMP = checked_record.NO_TIMESTAMP
@@ -28,12 +27,10 @@ class Appender:
     once per millisecond. After `disable`, they run for the next record.
     """
 
-    __slots__ = ("_buffer", "_notes", "_open_batch", "_topics", "now_ms")
+    __slots__ = ("_buffer", "_open_batch", "_topics", "now_ms")
 
-    def __init__(
-        self, buffer: Buffer, topics: dict[str, Any], open_batch: Callable[[Any], Any], notes: SendNotes
-    ) -> None:
-        self._buffer, self._topics, self._open_batch, self._notes = buffer, topics, open_batch, notes
+    def __init__(self, buffer: Buffer, topics: dict[str, Any], open_batch: Callable[[Any], Any]) -> None:
+        self._buffer, self._topics, self._open_batch = buffer, topics, open_batch
         self.now_ms = -1
 
     def disable(self) -> None:
@@ -43,16 +40,20 @@ class Appender:
         """Append a record and return its delivery, or None. Raises `InvalidRecord`."""
         if self.now_ms != raw.wall_ms():
             return None
-        self._notes.note()
         record: CheckedRecord = CheckedRecord.__new__(CheckedRecord)
         record._fill(topic, value, key, headers, partition, timestamp, self.now_ms)
-        batch: RecordColumns | None = self._try_append(record, record.timestamp)
+        router: Router | None = self._topics.get(topic) if isinstance(topic, str) else None
+        if router is None or router._may_refuse(record):
+            return None
+        record.caller = callers.current_caller()
+        batch: RecordColumns | None = self._append_to(router, record, record.timestamp)
         return None if batch is None else Delivery(batch, len(batch.values) - 1)  # type: ignore[arg-type]
 
     def _try_append(self, record: CheckedRecord, timestamp: raw.i64) -> RecordColumns | None:
         topic: Router | None = self._topics.get(record.topic) if isinstance(record.topic, str) else None
-        if topic is None:
-            return None
+        return None if topic is None else self._append_to(topic, record, timestamp)
+
+    def _append_to(self, topic: Router, record: CheckedRecord, timestamp: raw.i64) -> RecordColumns | None:
         try:
             return self._buffer._append(topic, record, timestamp, self._open_batch)
         except APPLICATION_ERRORS:
@@ -81,12 +82,14 @@ class Appender:
     ) -> None:
         """Append `items[len(batches):]` of `send_many` until one is not accepted. Add the batch and index of each."""
         record: CheckedRecord = CheckedRecord.__new__(CheckedRecord)
+        caller = callers.current_caller()
         while len(batches) < len(items):
             try:
                 name, value, key, headers, _, timestamp = checked_record.fields_of(
                     topic.name, items[len(batches)], partition
                 )
                 record._fill(name, value, key, headers, partition, timestamp, now_ms)
+                record.caller = caller
                 batch: RecordColumns = self._buffer._append(topic, record, record.timestamp, self._open_batch)
             except APPLICATION_ERRORS:
                 return

@@ -16,6 +16,7 @@ from flyq.client.coroutines import start_returned
 from flyq.client.event_loop import check_loop
 from flyq.client.events import log
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
+from flyq.client.producer.callers import Caller
 from flyq.client.producer.columns import RecordColumns
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
@@ -98,10 +99,11 @@ class Batch(RecordColumns):
         self.waiters: list[Callable[[], None]] = []
 
     @classmethod
-    def failed(cls, topic: str, count: int, error: FlyqError) -> Batch:
+    def failed(cls, topic: str, count: int, error: FlyqError, caller: Caller | None = None) -> Batch:
         """Return a batch for records that have failed before they joined one."""
         batch = cls(topic, -1, 0.0, 0.0)
         batch.count = count
+        batch.set_caller(caller)
         batch.finish(-1, error)
         return batch
 

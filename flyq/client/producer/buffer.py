@@ -62,6 +62,7 @@ class Buffer:
                 raise self._full_error(size)
             opened: RecordColumns = open_batch(route)
             batch = opened
+        batch._set_caller(record.caller)
         batch._add(record.key, record.value, record.headers, timestamp, size, record.partition is not None)
         self.buffered += size
         self.appended += 1

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE
+from flyq.client.producer.callers import current_caller
 from flyq.client.producer.checked_record import PER_RECORD
 from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
 from flyq.client.producer.routing import STICKY_BYTES
@@ -211,6 +212,7 @@ def _fill(
     room = limit - batch.size
     keys, values, size = cursor.take(room) if wanted is None else cursor.take_about(wanted, room)
     start, count = len(batch.values), len(values)
+    batch.set_caller(current_caller())
     batch.extend(keys, values, timestamp, size)
     accumulator.buffered += size
     accumulator.appended += count

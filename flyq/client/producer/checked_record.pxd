@@ -24,7 +24,7 @@ cdef _HeaderName _header_name(name)
 @cython.no_gc
 cdef class CheckedRecord:
     cdef readonly object topic, value, key
-    cdef public object partition
+    cdef public object partition, caller
     cdef readonly bytes headers
     cdef readonly raw.i64 timestamp, size
 

@@ -86,9 +86,10 @@ class CheckedRecord:
     Attributes:
         headers: The record's entry in the headers column, or None. Later changes by the application do not affect it.
         size: The record's `record_size`.
+        caller: The `Caller` that sends it, or None if no flush needs to know.
     """
 
-    __slots__ = ("headers", "key", "partition", "size", "timestamp", "topic", "value")
+    __slots__ = ("caller", "headers", "key", "partition", "size", "timestamp", "topic", "value")
 
     def _fill(
         self, topic: Any, value: Any, key: Any, headers: Any, partition: Any, timestamp: Any, now_ms: raw.i64
@@ -110,6 +111,7 @@ class CheckedRecord:
         self.value: bytes | None = value
         self.key: bytes | None = key
         self.partition: int | None = partition
+        self.caller: Any = None
 
     def _encode_headers(self, headers: Any) -> None:
         count: raw.i64 = len(headers)
@@ -178,6 +180,7 @@ class CheckedRecord:
         other: CheckedRecord = CheckedRecord.__new__(CheckedRecord)
         other.topic, other.value, other.key, other.headers = self.topic, self.value, self.key, self.headers
         other.partition, other.timestamp, other.size = self.partition, self.timestamp, self.size
+        other.caller = self.caller
         return other
 
 

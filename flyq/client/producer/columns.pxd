@@ -14,8 +14,12 @@ cdef class RecordColumns:
     cdef readonly list keys, values, explicit, _run_starts, _run_timestamps
     cdef readonly bytearray headers
     cdef public raw.i64 size
+    cdef readonly dict callers
+    cdef object _caller
     cdef raw.i64 _timestamp
 
+    @cython.final
+    cdef int _set_caller(self, caller) except -1
     @cython.final
     cdef raw.i64 _add(
         self, key, value, bytes headers, raw.i64 timestamp, raw.i64 size, bint is_explicit

@@ -58,9 +58,13 @@ class RecordColumns:
     Attributes:
         size: An upper bound of the uncompressed size in bytes.
         explicit: The index ranges of the records whose partition the caller chose, as [start, stop, start, stop, ...].
+        callers: The `Caller` of each series of records, by the index of its first. Earlier records have none.
     """
 
-    __slots__ = ("_run_starts", "_run_timestamps", "_timestamp", "explicit", "headers", "keys", "size", "values")
+    __slots__ = (
+        "_caller", "_run_starts", "_run_timestamps", "_timestamp", "callers", "explicit", "headers", "keys", "size",
+        "values",
+    )  # fmt: skip
 
     def __init__(self, empty_size: raw.i64) -> None:
         self.size = empty_size
@@ -68,9 +72,19 @@ class RecordColumns:
         self.values: list[bytes | None] = []
         self.headers = bytearray()
         self.explicit: list[int] = []
+        self.callers: dict[int, Any] = {}
+        self._caller: Any = None
         self._timestamp = -1
         self._run_starts: list[int] = []
         self._run_timestamps: list[int] = []
+
+    def set_caller(self, caller: Any) -> None:
+        """Note who sends the next records."""
+        self._set_caller(caller)
+
+    def _set_caller(self, caller: Any) -> None:
+        if caller is not self._caller:
+            self._caller = self.callers[len(self.values)] = caller
 
     def add(self, key: Any, value: Any, headers: bytes | None, timestamp: int, is_explicit: bool) -> int:
         """Add a valid record with its encoded headers, and return its index. The caller updates `size`."""

@@ -5,11 +5,16 @@ The event loop adds failures while any thread reads them. There is no lock, beca
 
 from __future__ import annotations
 
+import asyncio
+import threading
 from collections.abc import Sequence
+from copy import copy
+from dataclasses import dataclass
 from itertools import count
 from weakref import ref
 
 from flyq.client.producer.batch import Batch, copy_without_traceback
+from flyq.client.producer.callers import Caller
 from flyq.host.clock import boot_time
 from flyq.model.errors import DeliveryFailed, FlyqError
 
@@ -17,54 +22,76 @@ _MIN_FAILURES_TO_MERGE = 100
 _sequence = count(1)
 
 
+@dataclass(eq=False, slots=True)
+class CallerFlushes:
+    """What the flushes of one task or thread have done about the failures of its own records in one producer.
+
+    Attributes:
+        raised_until: The `sequence` of the latest failure that they have raised.
+        read_until: The same for the failures that count as read.
+    """
+
+    caller: Caller
+    raised_until: int = 0
+    read_until: int = 0
+
+    @property
+    def can_read(self) -> bool:
+        """Whether a flush can still read. Another thread may be a pool's, whose next flush is for another request."""
+        caller = self.caller()
+        return not caller.done() if isinstance(caller, asyncio.Future) else caller is threading.main_thread()
+
+
 class Failure:
-    """The records of a failed batch.
+    """The records of a failed batch that one task or thread has sent. `spans` are their ranges of indexes.
 
     Attributes:
         sequence: Orders the failures of the process by time.
-        first_sequence: Less than `sequence` if earlier failures were merged into this one.
+        flushes: Those of the records' sender, or None if it has ended.
         failed_at: The time on `boot_time`.
-        is_raised: Whether a `DeliveryFailed` has reported the records. That does not make them read.
+        raised_at: When a `DeliveryFailed` first reported the records, or None. That does not make them read.
     """
 
-    __slots__ = ("_batch", "_merged", "_unread", "error", "failed_at", "first_sequence", "is_raised", "sequence")
+    __slots__ = ("_batch", "_merged", "_spans", "_unread", "error", "failed_at", "flushes", "raised_at", "sequence")
 
-    def __init__(self, batch: Batch) -> None:
+    def __init__(self, batch: Batch, spans: list[tuple[int, int]], flushes: CallerFlushes | None) -> None:
         assert batch.error is not None
         self.error: FlyqError = batch.error
-        self.first_sequence = self.sequence = next(_sequence)
+        self.sequence = next(_sequence)
+        self.flushes = flushes
         self.failed_at = boot_time()
-        self.is_raised = False
+        self.raised_at: float | None = None
         self._batch = ref(batch)
+        self._spans = spans
         self._unread = batch.unread
         self._merged = 0
 
     @property
     def unread(self) -> int:
         """The number of records whose error the application has not read."""
-        return self._merged + self._unread.count(1)
+        if self.flushes is not None and self.sequence <= self.flushes.read_until:
+            return 0
+        return self._merged + sum([self._unread.count(1, start, stop) for start, stop in self._spans])
 
     @property
-    def is_final(self) -> bool:
-        """Whether no delivery or result is left from which the error could be read."""
-        return self._batch() is None
+    def has_deliveries(self) -> bool:
+        """Whether a delivery or result is left from which the error could be read."""
+        return self._batch() is not None
+
+    @property
+    def can_be_read(self) -> bool:
+        return self.has_deliveries or (self.flushes is not None and self.flushes.can_read)
 
     def merged_with(self, later: Failure) -> Failure:
-        """Return one failure for two final ones, with the first error and the position of the later one."""
-        merged = Failure.__new__(Failure)
+        """Return one failure for two without deliveries, with the first error and the position of the later one."""
+        merged = copy(later)
         merged.error = self.error
-        merged.first_sequence = min(self.first_sequence, later.first_sequence)
-        merged.sequence = later.sequence
-        merged.failed_at = later.failed_at
-        merged.is_raised = later.is_raised
-        merged._batch = later._batch
-        merged._unread = bytearray()
-        merged._merged = self.unread + later.unread
+        merged._merged += self.unread
         return merged
 
 
 class FailureLog:
-    """Failures in the order of their occurrence. Memory grows only with the deliveries that the application keeps."""
+    """Failures in the order of their occurrence. Memory grows only with the deliveries and senders that still exist."""
 
     def __init__(self) -> None:
         self._failures: list[Failure] = []
@@ -72,23 +99,23 @@ class FailureLog:
 
     def add(self, failure: Failure) -> None:
         if len(self._failures) >= self._merge_at:
-            self._merge_final()
+            self._merge()
         self._failures.append(failure)
 
     def unread(self) -> list[Failure]:
         return [failure for failure in self._failures.copy() if failure.unread]
 
-    def _merge_final(self) -> None:
-        readable = []
-        merged: dict[bool, Failure] = {}
+    def _merge(self) -> None:
+        separate = []
+        merged: dict[tuple[CallerFlushes | None, bool], Failure] = {}
         for failure in self.unread():
-            if not failure.is_final:
-                readable.append(failure)
-            elif earlier := merged.get(failure.is_raised):
-                merged[failure.is_raised] = earlier.merged_with(failure)
-            else:
-                merged[failure.is_raised] = failure
-        self._failures = sorted([*merged.values(), *readable], key=_by_sequence)
+            if failure.has_deliveries:
+                separate.append(failure)
+                continue
+            has_sender = failure.flushes is not None and failure.flushes.caller() is not None
+            kind = failure.flushes if has_sender else None, failure.raised_at is None
+            merged[kind] = merged[kind].merged_with(failure) if kind in merged else failure
+        self._failures = sorted([*merged.values(), *separate], key=_by_sequence)
         self._merge_at = _MIN_FAILURES_TO_MERGE + 2 * len(self._failures)
 
 
@@ -114,6 +141,6 @@ def delivery_failed(failures: Sequence[Failure], consequence: str = "") -> Deliv
 def raise_failures(failures: Sequence[Failure], consequence: str = "") -> None:
     """Raise one `DeliveryFailed` if there are any failures."""
     for failure in failures:
-        failure.is_raised = True
+        failure.raised_at = failure.raised_at or boot_time()
     if failures:
         raise delivery_failed(failures, consequence)

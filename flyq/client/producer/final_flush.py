@@ -16,6 +16,7 @@ from flyq.client.cluster.silence import CHECK_SECONDS
 from flyq.client.events import log
 from flyq.client.interruptions import is_caller_interrupted, is_interruption
 from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.exit_status import failing_exit_if_uncaught
 from flyq.client.producer.failed_records import FailedRecords
 from flyq.client.producer.failures import raise_failures
 from flyq.client.settings import ProducerSettings
@@ -126,4 +127,5 @@ def closing_producers(flushes: Iterable[FinalFlush]) -> Iterator[None]:
         for flush in flushes:
             flush.is_interrupted = True
         raise
-    raise_failures([each for flush in flushes if not flush.is_interrupted for each in flush.failures.unraised])
+    with failing_exit_if_uncaught():
+        raise_failures([each for flush in flushes if not flush.is_interrupted for each in flush.failures.unraised])

@@ -17,8 +17,9 @@ from flyq.client.arguments import checked, to_ms
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.appender import Appender
 from flyq.client.producer.batch import Delivery
+from flyq.client.producer.callers import Caller, current_caller, current_task
+from flyq.client.producer.exit_status import failing_exit_if_uncaught
 from flyq.client.producer.final_flush import closing_producers
-from flyq.client.producer.origins import current_task
 from flyq.client.producer.results import RecordLocations, SendResults
 from flyq.client.producer.send_tracing import TRACING_API, SendTracing
 from flyq.client.producer.timeout_fence import TimeoutFence
@@ -28,9 +29,8 @@ from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import RecordSerializer, preparing
 from flyq.client.settings import ProducerSettings
-from flyq.model.errors import (
-    UsageError,
-)
+from flyq.host.clock import boot_time
+from flyq.model.errors import UsageError
 from flyq.records.message import HeadersLike, Message
 from flyq.records.type_variables import K, V
 
@@ -38,7 +38,7 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 NOT_TRANSACTIONAL = "the producer has no transactional id; pass transactional_id to client.producer()"
 
-_calling_task: ContextVar[asyncio.Task[object] | None] = ContextVar("flyq_calling_task")
+_flush_caller: ContextVar[Caller] = ContextVar("flyq_flush_caller")
 
 
 def marked_as_coroutine_function(function: F) -> F:
@@ -50,19 +50,19 @@ def marked_as_coroutine_function(function: F) -> F:
     return function
 
 
-def _with_calling_task(function: F) -> F:
-    """Set `_calling_task` to the task that makes the call. `wait_for` or `gather` may run it in another."""
+def _with_flush_caller(function: F) -> F:
+    """Set `_flush_caller` to the task that makes the call. `wait_for` or `gather` may run it in another."""
 
-    async def run(task: asyncio.Task[object] | None, *args: Any, **kwargs: Any) -> Any:
-        token = _calling_task.set(task)
+    async def run(caller: Caller, *args: Any, **kwargs: Any) -> Any:
+        token = _flush_caller.set(caller)
         try:
             return await function(*args, **kwargs)
         finally:
             with suppress(ValueError):  # the task is being garbage collected, in another context
-                _calling_task.reset(token)
+                _flush_caller.reset(token)
 
     def call(*args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        return run(current_task(), *args, **kwargs)
+        return run(current_caller(), *args, **kwargs)
 
     run.__qualname__ = function.__qualname__  # for the warning about a coroutine that was never awaited
     return cast(F, marked_as_coroutine_function(wraps(function)(call)))
@@ -93,6 +93,7 @@ class Producer(Generic[K, V]):
             return
         self._writer = writer = Writer(cluster, settings, serializer=serializer)
         writer.sender.use_fence(self._timeout_fence)
+        writer.is_task_of_send = _is_task_of_send
         self._owner = writer.owner
         self._appender, self._send_appender = writer.appender, writer.send_appender
         if serializer is None:  # otherwise `send_nowait` would serialize a record again
@@ -111,7 +112,6 @@ class Producer(Generic[K, V]):
         """`Writer.append_many` for `records[part]`, or None if each record must go through `send`."""
         if self._appender is None or self._serializer is not None or not isinstance(self._writer, Writer):
             return None
-        self._writer.failures.note_send()
         return self._writer.append_many(topic, records[part], partition)
 
     def _report_calls_at_once(self) -> None:
@@ -193,7 +193,10 @@ class Producer(Generic[K, V]):
 
         Raises:
             BufferFull: The buffer has no space for the record.
-            FlyqError: See `send`.
+            InvalidRecord: The key, value, headers or timestamp is invalid.
+            RecordTooLarge: The record exceeds a limit that is already known.
+            UsageError: The partition is known not to exist.
+            ClientClosed: The producer is closed.
         """
         if self._serializer is not None:
             key, value = self._serializer.key(topic, key), self._serializer.value(topic, value)
@@ -228,11 +231,15 @@ class Producer(Generic[K, V]):
             timestamp: A `datetime`, or milliseconds since the Unix epoch. The default is the current time.
 
         Returns:
-            The record's `Delivery`. It reports later failures, including those found once topic metadata arrives.
+            The record's `Delivery`, which reports later failures.
 
         Raises:
             InvalidRecord: The key, value, headers or timestamp is invalid.
+            UnknownTopic: The topic does not exist. A topic's first send waits up to two seconds to learn that.
+            NotAuthorized: The client may not write the topic.
             RecordTooLarge: The record exceeds a limit of the topic or the producer.
+            KeyRequired: The topic is compacted, and the record has no key.
+            InvalidBatch: The timestamp is outside the topic's limits.
             UsageError: The partition does not exist.
             ClientClosed: The producer is closed.
         """
@@ -315,7 +322,6 @@ class Producer(Generic[K, V]):
     def _send_many(
         self, topic: str, records: Sequence[Any], *, partition: int | None = None
     ) -> Coroutine[Any, Any, SendResults]:
-        self._writer.failures.note_send()
         if (trace := self._tracing.start()) is not None:
             return trace.watch(
                 self._writer.send_many(topic, records, partition, trace.add_after(self._prepare(topic), topic))
@@ -333,7 +339,7 @@ class Producer(Generic[K, V]):
         """
         await self._writer.room(size)
 
-    @_with_calling_task
+    @_with_flush_caller
     @checked
     async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
         """Wait until the records of every send that has begun are acknowledged or have failed.
@@ -343,15 +349,15 @@ class Producer(Generic[K, V]):
 
         Raises:
             DeliveryTimeout: The timeout expired. Delivery continues in the background.
-            DeliveryFailed: Records have failed, and the application has not read their errors. Each thread or task
-                that may have sent them gets this once.
+            DeliveryFailed: Records have failed, and the application has not read their errors. This reads those
+                that the calling task, or the main thread, has sent. Flushes repeat the others for ten seconds.
         """
-        failures = self._writer.failures
-        flush = failures.begin_flush()
+        failures, began = self._writer.failures, boot_time()
         await self._writer.flush(to_ms(timeout_ms))
-        if failures.has_unread:
+        if failures.unread:
             await asyncio.sleep(0)  # the tasks that await these records read their errors first
-        failures.end_flush(flush, _calling_task.get())
+        with failing_exit_if_uncaught():
+            failures.end_flush(_flush_caller.get(), began)
 
     @checked
     async def aclose(self, timeout_ms: int | timedelta | None = None) -> None:
@@ -379,6 +385,11 @@ class Producer(Generic[K, V]):
     def buffered_bytes(self) -> int:
         """The size in bytes of the records that await delivery."""
         return self._writer.buffered_bytes
+
+
+def _is_task_of_send() -> bool:
+    task = current_task()
+    return task is not None and getattr(task.get_coro(), "cr_code", None) is PLAIN_SEND.__code__
 
 
 _SEND_NOWAIT = Producer.send_nowait

@@ -15,6 +15,7 @@ from flyq.model.ids import TopicPartition
 _BURST_GAP_SECONDS = 0.1
 _BURST_IMBALANCE = 0.25
 """In a burst of bulk calls, a turn may grow to this fraction of the bytes that each partition has got."""
+_ALL_TIMES, _NO_TIMES = (-1, 2**63 - 1), (1, 0)
 
 
 class PartitionQueue(Route):
@@ -102,6 +103,8 @@ class TopicQueues(Router):
         self.run = None
         self.record_limit = min(max_batch_bytes, view.max_message_bytes or max_batch_bytes)
         self.batch_limit = min(batch_size, self.record_limit)
+        self.needs_key = view.needs_key
+        self.oldest_ms, self.newest_ms = (view.timestamp_range or _ALL_TIMES) if view.may_write else _NO_TIMES
 
     @property
     def is_idle(self) -> bool:

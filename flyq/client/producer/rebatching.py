@@ -79,9 +79,11 @@ def _move_records(batch: Batch, choose: _ChooseBatch) -> list[Delivery]:
     # `batch.explicit` holds the start and end of each range of records whose partition the caller chose.
     explicit = {index for run in map(range, batch.explicit[::2], batch.explicit[1::2]) for index in run}
     deliveries: list[Delivery] = []
+    caller = None
     for index, (key, value, headers, timestamp) in enumerate(batch.records()):
         record = check_record((batch.topic, value, key, headers, None, None), timestamp)
         part = choose(index, key, record.size, index in explicit)
+        part.set_caller(caller := batch.callers.get(index, caller))
         position = part.add(key, value, record.headers, timestamp, index in explicit)
         part.size += record.size
         deliveries.append(Delivery(part, position))

@@ -27,18 +27,19 @@ Part: TypeAlias = tuple[Sequence[int], list[Span] | RecordLocations | FlyqError]
 class SendResults(Sequence[SendResult]):
     """The `RecordMetadata` or error of each record given to `send_many`, in order. Equals a list of the same items."""
 
-    __slots__ = ("_all", "_count", "_parts")
+    __slots__ = ("_all", "_count", "_is_checked", "_parts")
 
     def __init__(self, count: int, parts: list[Part]) -> None:
         self._count = count
         self._parts = parts
         self._all: list[SendResult] | None = None
+        self._is_checked = False  # whether the application has seen every result, or `first_error`
 
     @property
     def first_error(self) -> FlyqError | None:
         """The error of the first failed record, or None if all succeeded. This is faster than iterating."""
         if (error := self._peek_error()) is not None:
-            self._list()  # the application knows that the call has failed, so all its failures count as read
+            iter(self)  # the application knows that the call has failed, so all its failures count as read
         return error
 
     def _peek_error(self) -> FlyqError | None:
@@ -98,6 +99,7 @@ class SendResults(Sequence[SendResult]):
         return self._list()[at]
 
     def __iter__(self) -> Iterator[SendResult]:
+        self._is_checked = True
         return iter(self._list())
 
     def __eq__(self, other: object) -> bool:
@@ -107,8 +109,8 @@ class SendResults(Sequence[SendResult]):
 
     def __getstate__(self) -> tuple[None, dict[str, Any]]:
         """Pickle the results without their batches."""
-        errors = [([at], result) for at, result in enumerate(self) if isinstance(result, FlyqError)]
-        return None, {"_all": self._all, "_count": self._count, "_parts": errors}
+        errors = [([at], result) for at, result in enumerate(self._list()) if isinstance(result, FlyqError)]
+        return None, {"_all": self._all, "_count": self._count, "_is_checked": False, "_parts": errors}
 
     def __repr__(self) -> str:
         return repr(self._list())

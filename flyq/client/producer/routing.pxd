@@ -1,9 +1,10 @@
 cimport cython
 
+from flyq.client.producer.checked_record cimport CheckedRecord
 from flyq.client.producer.columns cimport RecordColumns
 from flyq.host cimport raw
 
-cdef raw.i64 _STICKY_BYTES, _MAX_SKIPS
+cdef raw.i64 _STICKY_BYTES, _MAX_SKIPS, EMPTY_SIZE
 cdef object StickyKeyHash, KeyHash
 
 
@@ -20,10 +21,13 @@ cdef class Router:
     cdef public object name, partitioner
     cdef public list queues
     cdef public Route run
-    cdef public raw.i64 count, batch_limit, record_limit, run_end
+    cdef public raw.i64 count, batch_limit, record_limit, run_end, oldest_ms, newest_ms
+    cdef public bint needs_key
     cdef Route _sticky
     cdef raw.i64 _sticky_from, _sticky_total
 
+    @cython.final
+    cdef bint _may_refuse(self, CheckedRecord record) except -1
     @cython.final
     cdef Route _route(self, bytes key, partition, raw.i64 limit)
     @cython.final

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from flyq.client.arguments import wrong_type
 from flyq.client.partitioner import KeyHash, Partitioner, StickyKeyHash
+from flyq.client.producer.batch import EMPTY_SIZE, Batch
+from flyq.client.producer.checked_record import CheckedRecord
 from flyq.host import raw
 from flyq.model.errors import UsageError
 from flyq.model.limits import KIB
 from flyq.records.scalars import plain_int
-
-if TYPE_CHECKING:
-    from flyq.client.producer.batch import Batch
 
 STICKY_BYTES = 16 * KIB
 """Keyless records leave a busy partition once it has got this much, as with Kafka's defaults (KIP-794). Its batch stays
@@ -53,12 +52,15 @@ class Router:
         batch_limit: The size in bytes up to which a batch is filled.
         run: The sticky partition's route, which gets keyless records while its batch is open and has room. If None, the
             partitioner chooses.
+        needs_key: Whether the topic refuses a record without a key.
+        oldest_ms: The oldest timestamp that needs no check. If the client may not write, it exceeds `newest_ms`.
+        newest_ms: The newest such timestamp.
         run_end: The size of that batch at which the partition's turn ends.
     """
 
     __slots__ = (
-        "_sticky", "_sticky_from", "_sticky_total", "batch_limit", "count", "name", "partitioner", "queues",
-        "record_limit", "run", "run_end",
+        "_sticky", "_sticky_from", "_sticky_total", "batch_limit", "count", "name", "needs_key", "newest_ms",
+        "oldest_ms", "partitioner", "queues", "record_limit", "run", "run_end",
     )  # fmt: skip
 
     def __init__(self, name: Any, partitioner: Partitioner) -> None:
@@ -66,10 +68,23 @@ class Router:
         self.partitioner = partitioner
         self.queues: list[Any] = []
         self.count = self.batch_limit = self.record_limit = self.run_end = 0
+        self.needs_key = False
+        self.oldest_ms = self.newest_ms = 0
         self.run: Route | None = None
         self._sticky: Route | None = None
         self._sticky_from = 0  # that route's appended bytes when it was chosen
         self._sticky_total = 0  # the sum of the routes' `sticky_bytes`
+
+    def may_refuse(self, record: CheckedRecord) -> bool:
+        """Return whether the record needs the exact checks of its topic's limits and rules. Thread-safe."""
+        return self._may_refuse(record)
+
+    def _may_refuse(self, record: CheckedRecord) -> bool:
+        if record.size + EMPTY_SIZE > self.record_limit or (self.needs_key and record.key is None):
+            return True
+        if record.partition is not None and not (type(record.partition) is int and 0 <= record.partition < self.count):
+            return True
+        return not self.oldest_ms <= record.timestamp <= self.newest_ms
 
     def _route(self, key: bytes | None, partition: Any, limit: raw.i64) -> Route:
         """Choose a record's route. An open batch larger than `limit` bytes has no room for the record."""

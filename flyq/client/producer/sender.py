@@ -18,6 +18,7 @@ from flyq.client.producer.failed_records import FailedRecords
 from flyq.client.producer.failover import Failover, InFlightProduce
 from flyq.client.producer.identity import IdentitySource
 from flyq.client.producer.queues import PartitionQueue
+from flyq.client.producer.registry import process_producers
 from flyq.client.producer.request_size import RequestSize
 from flyq.client.producer.timeout_fence import TimeoutFence
 from flyq.client.producer.topics import Topics
@@ -88,7 +89,7 @@ class Sender:
         every loop iteration."""
         self.on_failure: Callable[[FlyqError, str], None] | None = None
         """Called with the error and the topic when records fail, whether or not anyone waits for their delivery."""
-        self.failures = FailedRecords(settings.reports_failures, cluster.producers.add_failure)
+        self.failures = FailedRecords(process_producers().add_failure if settings.reports_failures else None)
         self._transactional_id = settings.transactional_id
         self._busy = False
         self._cluster = cluster
@@ -496,6 +497,7 @@ class Sender:
         for batch in failed:
             if batch.error is not None:
                 self.failures.add(batch)
+        self._accumulator.has_unreported_failures = False
         if self.on_failure is not None and failed and failed[0].error is not None:
             self.on_failure(failed[0].error, failed[0].topic)
         report_failed_batches(self._cluster.events, failed, in_transaction=self._transactional_id is not None)

@@ -1,7 +1,7 @@
-"""Keeps later records from overtaking one that has timed out, for senders that send it again.
+"""Lets runs decide what a timeout of their producer does.
 
-A run starts a key's next record before the previous record's output is stored. If that output times out, the key's
-later output must fail too, until the run is ready to repeat both in order.
+A run does not call a handler again, so by default its output outlasts an outage. With an explicit timeout, the run
+stops. It starts a key's next record before the previous record's output is stored, so that later output must fail too.
 """
 
 from __future__ import annotations
@@ -35,10 +35,12 @@ class TimeoutFence:
 
     Attributes:
         fenced: The topic and partition of each timeout since the fence went up.
+        runs: For each run, a function that gets the cause of an outage, and returns whether it awaits any output.
     """
 
     def __init__(self) -> None:
         self.fenced: set[tuple[str, int]] = set()
+        self.runs: set[Callable[[str], bool]] = set()
         self._lock = threading.Lock()
         self._holders: dict[FenceHolder, bool] = {}  # with whether each keeps the fence up
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -92,12 +94,17 @@ class TimeoutFence:
         self._loop = asyncio.get_running_loop()
         self._fail_fenced, self._resume_sending = fail_fenced, resume_sending
 
+    def is_awaited(self, cause: str) -> bool:
+        """Whether records must outlast an outage, because some may be the output of a handler."""
+        answers = [awaits_output(cause) for awaits_output in self.runs.copy()]
+        return any(answers)
+
     def covers(self, topic: str, partition: int) -> bool:
         return (topic, partition) in self.fenced or (topic, WHOLE_TOPIC) in self.fenced
 
     def before_failure(self, topic: str, partition: int, error: FlyqError) -> None:
         """Note that records are about to fail. After a timeout, fence their partition if a holder wants that."""
-        if not self._holders or not _is_timeout(error):
+        if not self._holders or not is_timeout(error):
             return
         wishes = [self._ask(holder) for holder in self._attached()]
         if any(wishes):
@@ -132,7 +139,7 @@ class TimeoutFence:
                 holder.on_lowered()
 
 
-def _is_timeout(error: FlyqError) -> bool:
+def is_timeout(error: FlyqError) -> bool:
     """Whether nothing has refused the records: time ran out, or an interrupted attempt could not be repeated."""
     is_transient = error.retriable or isinstance(error, DeliveryTimeout | DeliveryUnknown)
     return is_transient and AFTER_TIMEOUT not in error.details

@@ -90,11 +90,11 @@ class Topics:
             self._update(queues, view)
         return queues
 
-    def recheck(self, name: str) -> None:
-        """Refresh the topic's metadata, because the cached copy rejects a record. Repeated calls share a refresh."""
+    def recheck(self, name: str, *, is_urgent: bool = False) -> None:
+        """Refresh metadata that rejects a record, unless a refresh is in progress or, without `is_urgent`, recent."""
         now = self._loop.time()
         started, task = self._rechecks.get(name, (now, None))
-        if task is None or (task.done() and now - started >= _REFRESH_SECONDS):
+        if task is None or (task.done() and (is_urgent or now - started >= _REFRESH_SECONDS)):
             self._rechecks[name] = (now, self._cluster.refresh_soon((name,)))
 
     async def wait_for_recheck(self, name: str, timeout: float) -> None:

@@ -64,7 +64,7 @@ class TransactionalWriter:
         """Set while `consumer.run` owns this producer."""
         self.on_stray_send: Callable[[FlyqError], None] | None = None
         """Tells that run of a send that belongs to none of its handlers. Thread-safe."""
-        self.failures = FailedRecords(False, cluster.producers.add_failure)  # a transaction raises its own failures
+        self.failures = FailedRecords()  # a transaction raises its own failures
         self._new_writer()
         self.final_flush = FinalFlush(cluster, settings, self.failures, self.accumulator)
         self.buffer = SendBuffer(cluster, settings, self.accumulator.check, serializer)

@@ -18,15 +18,21 @@ from flyq.client.partitioner import KeyHash, StickyKeyHash
 from flyq.client.producer import bulk
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.appender import Appender
-from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, wait_for
+from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, copy_without_traceback, wait_for
+from flyq.client.producer.callers import current_caller
 from flyq.client.producer.checked_record import NO_TIMESTAMP, CheckedRecord, check_record, fields_of
+from flyq.client.producer.delivery_errors import report_failed_records
+from flyq.client.producer.exit_status import watch_exit
 from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
+from flyq.client.producer.record_checks import RecordChecks
+from flyq.client.producer.registry import OpenProducer, process_producers
 from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of, dismiss_parts
 from flyq.client.producer.sender import Sender
 from flyq.client.producer.sequences import Sequencer
-from flyq.client.producer.unrouted import Unrouted
+from flyq.client.producer.unrouted import Unrouted, refusal_of
 from flyq.client.records import RecordMetadata
+from flyq.client.refusals import PREDICTED_ERRORS, is_refusal
 from flyq.client.serialization import Prepare, Record, RecordSerializer
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import SystemClock
@@ -36,7 +42,6 @@ from flyq.model.errors import (
     DeliveryTimeout,
     FlyqError,
     RecordTooLarge,
-    UsageError,
 )
 from flyq.records.formats.compression import codec_number
 
@@ -49,9 +54,6 @@ _YIELD_INTERVAL = 0.0005
 _MAX_EXPEDITED_BATCHES = 32
 """With adaptive batching, `send_many` skips the linger time if its records are in at most this many batches.
 Otherwise all those batches linger, so that other calls can fill them."""
-
-_STALE_METADATA_ERRORS = (RecordTooLarge, UsageError)
-"""Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
 
 
 class Writer:
@@ -71,6 +73,8 @@ class Writer:
         self._wall_ms = SystemClock().wall_ms
         self.replaced_send_nowait: Callable[[], Callable[..., Delivery] | None] = lambda: None
         """Returns the mock or override of `Producer.send_nowait`, if there is one. It must see every record."""
+        self.is_task_of_send: Callable[[], bool] = lambda: False
+        """Whether the current task runs nothing but `Producer.send`."""
         self.accumulator = Accumulator(
             batch_size=min(settings.batch_size, settings.max_request_bytes),
             linger=None if settings.adaptive_batching else settings.linger_ms / 1000,
@@ -81,6 +85,7 @@ class Writer:
             codec=codec_number(settings.compression),
             sequencer=sequencer or (Sequencer() if settings.idempotent else None),
             expires_on_stall=settings.expires_on_stall,
+            raises_failures=settings.reports_failures,
         )
         self.sender = Sender(cluster, self.accumulator, settings, self._grant_buffer_space)
         self.failures = self.sender.failures
@@ -93,6 +98,8 @@ class Writer:
         self.unrouted = Unrouted(
             cluster, self.accumulator, self.sender, seconds, self._grant_buffer_space, self._schemas
         )
+        self.checks = RecordChecks(cluster, self.accumulator, self.sender.topics, seconds, self._schemas is not None)
+        self._raises_refusals = settings.reports_failures
         self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._running_sends: dict[asyncio.Future[Delivery | None], None] = {}
         """The calls that may have records outside the buffer, in call order."""
@@ -104,32 +111,38 @@ class Writer:
         self.appender: Appender | None = self._new_appender()
         self.send_appender: Appender | None = self._new_appender()
         if settings.reports_failures:
-            cluster.producers.flushes[self] = self.flush
+            watch_exit()
+            process_producers().remove_abandoned()
+            entry = OpenProducer(self._loop, self.failures, self.flush, self.is_idle, self.undelivered_count)
+            process_producers().open[self] = entry
 
     def _new_appender(self) -> Appender:
-        return Appender(self.accumulator, self._topics, self._open_batch, self.failures.notes)
+        return Appender(self.accumulator, self._topics, self._open_batch)
 
     # -- one record ---------------------------------------------------------------------------------------
 
-    def send_nowait(self, record: Record) -> Delivery:
+    def send_nowait(self, record: Record, *, checks_rules: bool = False) -> Delivery:
         # Check that the caller is in the producer's event loop, unless that was checked in this loop iteration.
         if not self.owner.verified and not self._closing:
             self.owner.check()
         now_ms = self._wall_ms()
         if self.appender is not None:
             self.appender.now_ms = now_ms
-        self.failures.notes.note()
-        return self._append(check_record(record, now_ms))
+        checked = check_record(record, now_ms)
+        checked.caller = current_caller()
+        return self._append(checked, checks_rules)
 
-    def _append(self, record: CheckedRecord) -> Delivery:
+    def _append(self, record: CheckedRecord, checks_rules: bool = False) -> Delivery:
         queues = self._topics.get(record.topic) if isinstance(record.topic, str) else None
         if queues is None:
-            return self._buffer_unrouted(record)
+            return self._buffer_unrouted(record, checks_rules)
         if self._schemas is not None:  # the topic may have opened while the record waited for space
             record.complete()
+        if checks_rules and queues.may_refuse(record):
+            self.checks.check(record, with_rules=True)
         try:
             batch = self.accumulator.append(queues, record, self._open_batch)
-        except _STALE_METADATA_ERRORS:
+        except PREDICTED_ERRORS:
             self.sender.topics.recheck(record.topic)
             raise
         return Delivery(batch, len(batch.values) - 1)
@@ -140,66 +153,71 @@ class Writer:
             self.sender.schedule_send(self.accumulator.wake_at)
         return batch
 
-    def _buffer_unrouted(self, record: CheckedRecord) -> Delivery:
+    def _buffer_unrouted(self, record: CheckedRecord, checks_rules: bool) -> Delivery:
         """Buffer a record until its topic's metadata has been looked up."""
         if type(record.topic) is not str:
             check_destination(record.topic, record.partition)
         if self._closing:
             raise ClientClosed("the producer is closed")
-        self._check_limits(record)  # as for an open topic
+        self.checks.check(record, with_rules=checks_rules)  # as for an open topic
         return self.unrouted.add(record)
-
-    def check(self, record: Record) -> None:
-        """Validate a record, also against its topic's cached metadata, if there is any."""
-        self._check_limits(check_record(record, NO_TIMESTAMP))
-
-    def _check_limits(self, record: CheckedRecord) -> None:
-        if (queues := self.sender.topics.cached(record.topic)) is None:
-            return
-        try:
-            if self._schemas is None or not record.is_deferred():
-                self.accumulator.check(queues.name, queues.record_limit, record)
-            if record.partition is not None:
-                queues.queue(record.partition)
-        except _STALE_METADATA_ERRORS:
-            self.sender.topics.recheck(record.topic)
-            raise
-
-    async def check_with_refresh(self, record: Record) -> None:
-        """Like `check`, but newer metadata may still accept the record."""
-        try:
-            self.check(record)
-        except _STALE_METADATA_ERRORS:
-            await self._refresh_metadata(record[0])
-            self.check(record)
 
     def send_or_defer(self, record: CheckedRecord) -> Delivery:
         """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh."""
         try:
             return self._append(record)
-        except _STALE_METADATA_ERRORS:
+        except PREDICTED_ERRORS:
             return self.unrouted.add(record)
-
-    async def _refresh_metadata(self, topic: str) -> None:
-        """Wait for a refresh of the topic's metadata, so that a record is not rejected because of stale metadata."""
-        check_loop(self._loop)
-        if self.sender.topics.cached(topic) is not None:
-            self.sender.topics.recheck(topic)
-            await self.sender.topics.wait_for_recheck(topic, self.settings.delivery_timeout_ms / 1000)
 
     async def send(self, record: Record) -> Delivery:
         """Callers try `send_appender` first, which is faster than starting a coroutine."""
         # If this task was cancelled while its previous `send` yielded, raise that before enqueuing another record.
         if self._yield.deferred:
             await self._yield.deliver_cancellation()
-        delivery = await self._enqueue(record)
-        if self.unrouted.should_pause(record[0]):  # only now, so that no later call can overtake this one
+        try:
+            delivery = await self._enqueue(record, self._raises_refusals)
+        except PREDICTED_ERRORS as error:
+            if not self._raises_refusals or self._loop is not asyncio._get_running_loop():
+                raise
+            return self._refuse(record[0], error)
+        # Wait only now, so that no later call can overtake this one.
+        if self._raises_refusals and (seconds := self._seconds_to_wait(record[0], delivery)):
+            await self._yield.wait(self.unrouted.wait_for_check(record[0], delivery, seconds))
+            if refusal_of(delivery) is not None:
+                delivery.result()
+        elif self.unrouted.should_pause(record[0]):
             await self._yield.wait(self.unrouted.pause(record[0]))
         elif self._yield_at <= self._time():
             await self._yield_to_loop()
         if self.send_appender is not None:
             self.send_appender.now_ms = self._wall_ms() if self._can_append_directly() else -1
         return delivery
+
+    def _seconds_to_wait(self, topic: str, delivery: Delivery) -> float:
+        is_unrouted = type(delivery) is Delivery and delivery._batch.partition < 0  # a mock may return anything
+        if not is_unrouted or self.replaced_send_nowait() is not None or self.is_task_of_send():
+            return 0.0
+        return self.unrouted.seconds_to_wait(topic)
+
+    def _refuse(self, topic: str, error: FlyqError) -> Delivery:
+        """Raise a refusal, unless the send is a task by itself, whose exception nothing may retrieve."""
+        if not self.is_task_of_send():
+            report_failed_records(self._cluster.events, topic, -1, 1, error)
+            raise error
+        self.sender.report_failed([failed := Batch.failed(topic, 1, error, current_caller())])
+        return Delivery(failed, 0)
+
+    async def find_refusal(self, record: CheckedRecord, seconds: float) -> FlyqError | None:
+        """Return what `send` would raise for the record, after at most `seconds` for its topic's first lookup."""
+        error = None
+        if seconds and not self._closing and self.sender.topics.cached(record.topic) is None:
+            lookup = self.unrouted.queues(record.topic)
+            await asyncio.wait([lookup], timeout=seconds)
+            if lookup.done() and isinstance(found := lookup.result(), FlyqError) and is_refusal(found):
+                error = copy_without_traceback(found)
+        if error := error or await self.checks.find_refusal(record):
+            report_failed_records(self._cluster.events, record.topic, -1, 1, error)
+        return error
 
     def _can_append_directly(self) -> bool:
         """Whether `send` may use its appender for the rest of this millisecond."""
@@ -235,7 +253,7 @@ class Writer:
             delivery._dismiss()
             raise
 
-    async def _enqueue(self, record: Record) -> Delivery:
+    async def _enqueue(self, record: Record, checks_rules: bool = False) -> Delivery:
         """Enqueue a serialized record, waiting for buffer space or newer metadata if necessary."""
         topic, value, key, headers, partition, timestamp = record
         running = delivery = None
@@ -247,7 +265,7 @@ class Writer:
             while True:
                 try:
                     if (replaced := self.replaced_send_nowait()) is None:
-                        delivery = self.send_nowait(record)
+                        delivery = self.send_nowait(record, checks_rules=checks_rules)
                     else:
                         delivery = replaced(
                             topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
@@ -256,12 +274,12 @@ class Writer:
                 except BufferFull:
                     running = running or self._begin_send()
                     await self.room(_space_needed(record))
-                except _STALE_METADATA_ERRORS:
+                except PREDICTED_ERRORS as error:
                     if refreshed:
                         raise
                     refreshed = True
                     running = running or self._begin_send()
-                    await self._refresh_metadata(topic)
+                    await self.checks.refresh(topic, error)
         finally:
             if running is not None:
                 self._end_send(running, delivery)
@@ -339,7 +357,7 @@ class Writer:
 
     async def _send_all(self, queues: TopicQueues, records: Sequence[Any], partition: int | None) -> SendResults:
         if partition is not None and not 0 <= partition < queues.count:
-            await self._refresh_metadata(queues.name)
+            await self.checks.refresh(queues.name)
             queues.queue(partition)
         parts: list[Part] = []
         try:
@@ -389,7 +407,7 @@ class Writer:
             try:
                 await self.room(min(room, accumulator.buffer_memory))
             except ClientClosed as error:
-                self.failures.add(failed := Batch.failed(queues.name, len(positions), error))
+                self.failures.add(failed := Batch.failed(queues.name, len(positions), error, current_caller()))
                 parts.append((positions, [Span(failed, 0, len(positions))]))
                 return
         # The topic may have been recreated with fewer partitions during the call. Each record then gets an error.
@@ -458,17 +476,18 @@ class Writer:
             try:
                 batch = await self._add_one(queues, chunk[len(batches)], partition)
             except FlyqError as error:
-                self.failures.add(batch := Batch.failed(queues.name, 1, error))
+                self.failures.add(batch := Batch.failed(queues.name, 1, error, current_caller()))
             batches.append(batch)
             indexes.append(0 if batch.error else len(batch.values) - 1)
 
     async def _add_one(self, queues: TopicQueues, item: Any, partition: int | None) -> Batch:
         """Append a record, waiting for space, and return the batch in which it is now the last record."""
         record = check_record(fields_of(queues.name, item, partition), self._wall_ms())
+        record.caller = current_caller()
         try:
             self.accumulator.check(queues.name, queues.record_limit, record)
         except RecordTooLarge:
-            await self._refresh_metadata(queues.name)
+            await self.checks.refresh(queues.name)
             self.accumulator.check(queues.name, queues.record_limit, record)
         await self.room(record.size + EMPTY_SIZE)
         batch: Batch = self.accumulator.append(queues, record, self._open_batch)
@@ -587,7 +606,7 @@ class Writer:
     def _stop(self) -> None:
         self.unrouted.stop()
         self.sender.stop()
-        self._cluster.producers.flushes.pop(self, None)
+        process_producers().open.pop(self, None)
         self.failures.log_unraised()
 
     @property
@@ -604,6 +623,13 @@ class Writer:
     def buffered_bytes(self) -> int:
         """The size in bytes of the records that await delivery."""
         return self.accumulator.buffered
+
+    def is_idle(self) -> bool:
+        """Whether no send is in progress, and every failure is reported. Another thread must read in this order."""
+        return not (self._running_sends or self.accumulator.buffered or self.accumulator.has_unreported_failures)
+
+    def undelivered_count(self) -> int:
+        return self.unrouted.count + sum(batch.count or len(batch.values) for batch in self.accumulator.unfinished())
 
     # -- topics -------------------------------------------------------------------------------------------
 

@@ -21,9 +21,6 @@ class HeldAccepts:
     """The heartbeat thread adds and takes outcomes, and a task in the application's event loop decides about them.
 
     `post` calls a function in that loop, and `wake_driver` makes the heartbeat thread call `exchange`.
-
-    Attributes:
-        is_draining: Whether no handler is left that could read a failure, so that a refusal is final.
     """
 
     def __init__(
@@ -33,7 +30,6 @@ class HeldAccepts:
         post: Callable[[Callable[[], None]], None],
         wake_driver: Callable[[], None],
     ) -> None:
-        self.is_draining = False
         self._gate = gate
         self._jobs = jobs
         self._post = post
@@ -68,7 +64,7 @@ class HeldAccepts:
     async def _decide_loop(self) -> None:
         while count := len(self._held):
             error = await self._gate.check()
-            if error is None or self.is_draining or self._held[0].on_settled is not None:
+            if error is None or self._gate.is_closing or self._held[0].on_settled is not None:
                 self._decide(count, error)
             else:  # a running handler may still read the failure; otherwise the run ends
                 await asyncio.sleep(_RECHECK_SECONDS)

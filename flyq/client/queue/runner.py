@@ -23,7 +23,6 @@ from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun, log_failure
 from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.producer.origins import own_origin
 from flyq.client.queue.due_times import wall_ms
 from flyq.client.queue.locked_jobs import PREFETCH_SECONDS, LockedJob
 from flyq.client.queue.postponements import Postponements
@@ -172,7 +171,6 @@ class JobRunner(HandlerRun):
             self._pass_deadline = job.since + PASS_SECONDS
             self._loop.call_soon(self._end_pass)
         deadline = self._pass_deadline
-        own_origin(call.task)  # otherwise the first send would change the context, and end the series
         context = copy_context()
         try:
             while (failure := await self.attempts.make(call)) is None and self._may_continue(call, deadline, context):
@@ -232,7 +230,7 @@ class JobRunner(HandlerRun):
     # -- failures --------------------------------------------------------------------------------------------
 
     def _on_send_failure(self, job: LockedJob, failure: Failure) -> None:
-        self._spawn(self._on_failed_attempt(job, failure))
+        self._spawn(self._on_failure(job, job.count, failure))
 
     async def _on_failed_attempt(self, job: LockedJob, failure: Failure) -> None:
         if not (self._postpone(job, failure) or self._wait_for_outage(job, failure)):
@@ -266,7 +264,7 @@ class JobRunner(HandlerRun):
         return True
 
     def outage_waiting_count(self) -> int:
-        return self._outages.waiting_count(boot_time())
+        return super().outage_waiting_count() + self._outages.waiting_count(boot_time())
 
     def _wait_for_outage(self, job: LockedJob, failure: Failure) -> bool:
         """Return the job to its queue without using an attempt if an outage has failed it. Return whether it waits."""

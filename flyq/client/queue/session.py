@@ -61,7 +61,7 @@ class WorkerSession:
             return
         seconds = self._cluster.settings.close_timeout_ms / 1000
         accepts = self.shared.accepts
-        accepts.is_draining = True
+        self.shared.gate.is_closing = True
         is_drained = await self._wait_until_drained(seconds * _OUTPUT_FRACTION)
         message = self._cluster.explain("the worker stopped before the client's earlier sends were acknowledged")
         if count := accepts.give_up(RequestTimedOut(message)):
@@ -69,7 +69,7 @@ class WorkerSession:
             self._cluster.events.emit("commit_failed", message, error="RequestTimedOut", jobs=count)
         if not is_drained:
             await self._wait_until_drained(seconds * (1 - _OUTPUT_FRACTION))
-        accepts.is_draining = False
+        self.shared.gate.is_closing = False
         if count := self.shared.jobs.unsettled:
             message = f"the outcomes of {count} jobs were not confirmed within {seconds:g} s, so they may run again"
             self._cluster.events.emit(

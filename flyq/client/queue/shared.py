@@ -8,7 +8,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.events import EventKind, Notifier
 from flyq.client.output_gate import NOT_ACCEPTED, OutputGate
 from flyq.client.queue.held_accepts import HeldAccepts
@@ -41,11 +40,11 @@ class Shared:
         on_overdue: Called with a job that has exceeded the job timeout.
     """
 
-    def __init__(self, group: bytes, job_seconds: float, events: Notifier, producers: ProducerRegistry) -> None:
+    def __init__(self, group: bytes, job_seconds: float, events: Notifier) -> None:
         self.group = group
         self.waits_for_topics = False
         self.jobs = SharedJobs(job_seconds, lambda: self.wake_driver())
-        self.gate = OutputGate(producers, NOT_ACCEPTED)
+        self.gate = OutputGate(NOT_ACCEPTED)
         self.gate.on_refusal = lambda: self.on_change()
         self.accepts = HeldAccepts(self.gate, self.jobs, self.post, lambda: self.wake_driver())
         self.retentions = Retentions()

@@ -80,7 +80,7 @@ class Worker(Generic[K, V]):
         self._topics = topics
         self._time_limit = TimeLimit(job_timeout_ms / 1000, "job_timeout_ms")
         self._deserializer = deserializer
-        self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events, cluster.producers)
+        self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events)
         self._shared.waits_for_topics = wait_for_topics
         self._jobs = self._shared.jobs
         self._session = WorkerSession(cluster, heartbeats, self._shared, topics, settings)
@@ -261,7 +261,7 @@ class Worker(Generic[K, V]):
         Raises:
             HandlerFailed: A dead letter could not be written, or the executor failed. The job stays in the queue.
                 Also raised if all handlers have exceeded `job_timeout_ms` and still run.
-            DeliveryFailed: A send of this client has failed, and the application has not read its error.
+            DeliveryFailed: A send of this process has failed, and the application has not read its error.
             UnknownTopic: The dead-letter topic does not exist, or a topic was deleted.
             InvalidConfig: The dead-letter topic is compacted.
             NotAuthorized: The user may no longer read the group or a topic.

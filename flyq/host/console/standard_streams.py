@@ -65,6 +65,12 @@ def write_lines_at_once() -> None:
         sys.stdout.reconfigure(line_buffering=True)
 
 
+def write_to_standard_error(line: str) -> None:
+    """Bypass `sys.stderr`, which an exiting program may have replaced, or a frozen daemon thread may have locked."""
+    with suppress(OSError):
+        os.write(2, f"{line}\n".encode(errors="replace"))
+
+
 def flush_standard_streams() -> None:
     for stream in (sys.stdout, sys.stderr):
         with suppress(Exception):  # an application may have closed or replaced it

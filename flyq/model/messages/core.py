@@ -155,13 +155,17 @@ class PartitionInfo(Message):
 
 
 class TopicInfo(Result):
-    """A topic, or the error for its name. `partitioner` and `max_message_bytes` are for producers."""
+    """A topic, or the error for its name. The fields from `partitioner` on are for producers."""
 
     name: str = ""
     topic_id: int = 0
     partitions: list[PartitionInfo] = field(default_factory=list)
     partitioner: str = ""
     max_message_bytes: int = 0
+    needs_key: bool = False
+    may_write: bool = True
+    timestamp_range: tuple[int, int] | None = None
+    """The oldest and the newest timestamp that the topic accepts now, by the broker's clock, if it has a limit."""
 
 
 class MetadataResponse(Message):

@@ -29,6 +29,8 @@ from flyq.host.concurrency.daemon_executor import DaemonExecutor
 ATTEMPTS = 2
 OUTAGE_TIMEOUT_MS = 50
 """Shorter than the least delay, so that a last attempt is repeated exactly once."""
+REFUSED = bytes(6_000)
+"""Only the validator of the output topic refuses it."""
 TOO_LARGE = bytes(20_000)
 leaked = []
 
@@ -210,11 +212,26 @@ def plain(record, producer):
         case "failed_send":
             producer.send(out, TOO_LARGE)
         case "failed_send_nowait":
+            producer.send_many(out, [])  # so that the topic's limit is known
             producer.send_nowait(out, TOO_LARGE)
         case "failed_send_many":
             producer.send_many(out, (value for value in [TOO_LARGE]))
+        case "refused_send":
+            producer.send(out, REFUSED)
+        case "refused_send_in_pool" | "failed_send_in_pool":
+            with ThreadPoolExecutor(1) as pool:  # nothing looks at the future
+                pool.submit(producer.send, out, REFUSED if kind == "refused_send_in_pool" else TOO_LARGE)
+        case "checks_send_many":
+            assert producer.send_many(out, [kind.encode(), REFUSED]).first_error
         case "mistyped_topic":
             producer.send("mistyped", b"v")
+        case "mistyped_topic_nowait":
+            producer.send_nowait("mistyped", b"v")
+        case "chooses_topic":
+            try:
+                producer.send_and_wait("mistyped", b"v")
+            except flyq.errors.UnknownTopic as error:
+                raise flyq.Fail("no such topic") from error
         case "uses_results":
             delivery = producer.send(out, kind.encode(), headers={"tenant": "a"}, timestamp=datetime.now(UTC))
             assert delivery.result().topic == out and delivery.done
@@ -247,11 +264,23 @@ async def coroutine(record, producer):
         case "failed_send":
             await producer.send(out, TOO_LARGE)
         case "failed_send_nowait":
+            await producer.send_many(out, [])  # so that the topic's limit is known
             producer.send_nowait(out, TOO_LARGE)
         case "failed_send_many":
             await producer.send_many(out, [TOO_LARGE])
+        case "refused_send":
+            await producer.send(out, REFUSED)
+        case "checks_send_many":
+            assert (await producer.send_many(out, [kind.encode(), REFUSED])).first_error
         case "mistyped_topic":
             await producer.send("mistyped", b"v")
+        case "mistyped_topic_nowait":
+            producer.send_nowait("mistyped", b"v")
+        case "chooses_topic":
+            try:
+                await producer.send("mistyped", b"v")
+            except flyq.errors.UnknownTopic as error:
+                raise flyq.Fail("no such topic") from error
         case "forgets_await":
             producer.send(out, kind.encode())
         case "send_in_task":

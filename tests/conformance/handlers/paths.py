@@ -69,8 +69,9 @@ class Run:
     def _prepare(self, path, limit_ms, partitions):
         """Create the topics, and return the command."""
         self.broker.create_topic(self.name, partitions)
-        for suffix in ("out", "dlq"):
-            self.broker.create_topic(f"{self.name}.{suffix}", configs={"max.message.bytes": 10_000})
+        limit = {"max.message.bytes": 10_000}
+        self.broker.create_topic(f"{self.name}.out", configs=limit | {"validators": "record-size:5000"})
+        self.broker.create_topic(f"{self.name}.dlq", configs=limit)
         if path.api == "command":
             return [sys.executable, "-m", "flyq", "worker", *self._options(path, limit_ms)]
         return [

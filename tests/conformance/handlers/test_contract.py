@@ -32,25 +32,44 @@ def ordinary_kinds(path):
         "fail": (1, "Fail: no such customer"),
         "fail_in_group": (1, "Fail"),
         "retry_after": (2, "RetryAfter"),
-        "mistyped_topic": (2, "UnknownTopic"),
         "uses_results": (1, None),
         "catches_error": (2, "RecordTooLarge") if path.source == "exactly_once" else (1, None),
     }
     kinds |= dict.fromkeys(["failed_send", "failed_send_nowait", "failed_send_many"], (2, "RecordTooLarge"))
+    calls_after_return = 2 if path.source == "exactly_once" and not path.is_isolated else 1
+    kinds |= {"mistyped_topic": (2, "UnknownTopic")} if path.source == "exactly_once" else late_kinds(path)
     kinds |= dict.fromkeys(["pool", "terminates_subprocess", "fork_exits", "fork_returns"], (1, None))
     if path.is_async and "forgets_await" not in stopping_kinds(path):
-        kinds["forgets_await"] = 2, "UsageError: a send was not awaited"
-        kinds |= {"send_in_task": (1, None), "failed_send_in_task": (2, "RecordTooLarge")}
+        kinds["forgets_await"] = calls_after_return, "UsageError: a send was not awaited"
+        kinds |= {
+            "send_in_task": (1, None),
+            "failed_send_in_task": (calls_after_return, "RecordTooLarge"),
+        }
     if "exits" not in stopping_kinds(path):
         exits = ["exits", "interrupt", "generator_exit", *["task_exits"] * path.is_async]
         kinds |= dict.fromkeys(exits, (2, "RuntimeError: the handler raised"))
     if path.is_isolated:
         kinds |= dict.fromkeys(["ends_process", "killed", "dies_beside_fork"], (2, "ProcessDied"))
     if path.api == "django":  # a task has neither a decoder nor a producer
-        absent = {"decoder_outage", "malformed", "mistyped_topic", "uses_results", "catches_error", "forgets_await"}
+        absent = {"decoder_outage", "malformed", "chooses_topic", "uses_results", "catches_error", "forgets_await"}
         absent |= {"long_outage", "endless_outage", *DECLARED_OUTAGES}
         absent |= {"ends_process", "dies_beside_fork"}  # the pool is the command's, and each death costs an import
         return {kind: outcome for kind, outcome in kinds.items() if kind not in absent and "send" not in kind}
+    return kinds
+
+
+def late_kinds(path):
+    """Without a transaction, a handler that has returned is not called again."""
+    kinds = {
+        "failed_send_many": (1, "RecordTooLarge"),
+        "refused_send": (1, "RejectedByValidator"),
+        "checks_send_many": (1, None),
+        "chooses_topic": (1, "Fail: no such topic"),
+    }
+    if path.api == "sync":
+        kinds["failed_send_nowait"] = 1, "RecordTooLarge"
+    if not path.is_async:
+        kinds |= {"refused_send_in_pool": (1, "RejectedByValidator"), "failed_send_in_pool": (1, "RecordTooLarge")}
     return kinds
 
 
@@ -78,6 +97,8 @@ def stopping_kinds(path):
         kinds.append("forgets_await")
     if path.api == "command" and path.is_isolated:
         kinds.append("ignores_refusal")
+    if path.source != "exactly_once" and path.api != "django" and not path.is_plain and path.mode != "child_coroutine":
+        kinds.append("mistyped_topic" if (path.source == "group") == path.is_async else "mistyped_topic_nowait")
     return kinds
 
 

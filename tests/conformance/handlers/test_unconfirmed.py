@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -18,7 +17,7 @@ IN = flyq.TopicPartition("in", 0)
 INPUT = [b"%d" % number for number in range(COUNT)]
 SLOW = pytest.mark.slow
 SUSPENDS = pytest.mark.parametrize("suspends", [False, True])
-REJECTED = "compacted"
+REJECTED = "validated"
 """Only the broker rejects a record without a key there, so the send returns and its delivery fails."""
 FIRST_WINDOW = 64
 
@@ -28,7 +27,7 @@ def address(flyq_broker):
     flyq_broker.create_topic("in")
     flyq_broker.create_topic("dead")
     flyq_broker.create_topic("out", configs={"max.message.bytes": 10_000})
-    flyq_broker.create_topic(REJECTED, configs={"cleanup.policy": "compact"})
+    flyq_broker.create_topic(REJECTED, configs={"validators": "key-required"})
     with flyq.sync.connect(flyq_broker.bootstrap_servers) as client, client.producer() as producer:
         producer.send_many("in", [(b"key", value) for value in INPUT])
     return flyq_broker.bootstrap_servers
@@ -216,20 +215,33 @@ async def sends_many(producer):
     await producer.send_many("out", [b"many", TOO_LARGE])
 
 
-async def to_missing_topic(producer):
-    producer.send_nowait("missing", b"")
+async def in_gather(producer):
+    await asyncio.gather(rejected(producer), asyncio.sleep(0))
+
+
+async def in_an_overlapping_task(producer):
+    task = asyncio.create_task(rejected(producer))
+    await asyncio.sleep(0.01)
+    await task
+
+
+async def without_await(producer):
+    producer.send("out", b"")
 
 
 async def leaves_a_task(producer):
     asyncio.ensure_future(producer.send("out", object()))  # noqa: RUF006
 
 
-def last_copies(values):
-    return list(dict.fromkeys(value for value in reversed(values) if value in INPUT))[::-1]
+def copies(values):
+    return [value for value in values if value in INPUT]
 
 
-@pytest.mark.parametrize("fail", [rejected, flushes, catches, sends_many, to_missing_topic, leaves_a_task])
-async def test_a_failed_send_fails_only_its_own_record_and_the_key_continues_from_there(client, fail):
+FAILURES = [rejected, flushes, catches, sends_many, in_gather, in_an_overlapping_task, leaves_a_task, without_await]
+
+
+@pytest.mark.parametrize("fail", FAILURES)
+async def test_refused_output_makes_only_its_record_a_dead_letter_without_another_call(client, fail):
     async def before(record, producer):
         if record.offset == BAD:
             await fail(producer)
@@ -239,9 +251,8 @@ async def test_a_failed_send_fails_only_its_own_record_and_the_key_continues_fro
         await copier.finished()
         await copier.stop()
     assert await stored(client, "dead") == [INPUT[BAD]]
-    assert [attempt for attempt in copier.attempts if attempt[1] > 1] == [(BAD, 2)]
-    assert [offset for offset, _ in copier.attempts if offset < BAD] == list(range(BAD))
-    assert last_copies(await stored(client)) == INPUT
+    assert copier.attempts == [(offset, 1) for offset in range(COUNT)]
+    assert copies(await stored(client)) == INPUT
     assert await committed(client) == COUNT
 
 
@@ -256,44 +267,40 @@ async def test_without_a_dead_letter_topic_the_commit_stops_at_the_failed_record
     assert await committed(client) == BAD
 
 
-@pytest.mark.parametrize("outcome", ["returns", "raises", "commits"])
-async def test_a_record_that_runs_when_an_earlier_one_fails_follows_it_again(client, outcome):
+async def test_a_commit_waits_for_the_dead_letter_of_an_earlier_record(client):
     async def before(record, producer):
-        calls[record.offset] += 1
-        if (record.offset, calls[record.offset]) == (0, 1):
+        if record.offset == 0:
             await rejected(producer)
-        elif (record.offset, calls[record.offset]) == (2, 1):
-            if outcome == "raises":
-                raise flyq.Fail("this attempt must not count")
-            if outcome == "commits":
-                with pytest.raises(CommitFailed, match="in-0 offset 0 cannot be committed"):
-                    await consumer.commit({IN: 2})
-                assert await committed(client) == 0
-            await until(consumer._runner.has_overtaken_records)
+        elif record.offset == 2:
+            await consumer.commit({IN: 2})
+            assert await stored(client, "dead") == [INPUT[0]]
 
-    calls = Counter()
     async with client.producer() as producer, reader(client) as consumer:
-        await producer.send_and_wait("out", b"")  # a lookup would suspend the first handlers
         copier = Copier(consumer, producer, before, dead_letter_topic="dead")
         await copier.finished()
         await copier.stop()
-    assert copier.attempts == [(0, 1), (1, 1), (2, 1), (0, 2), *((offset, 1) for offset in range(1, COUNT))]
-    assert await stored(client, "dead") == []
+    assert copier.attempts == [(offset, 1) for offset in range(COUNT)]
 
 
-async def test_a_paused_record_follows_an_earlier_one_that_fails(client):
+async def test_a_record_that_a_seek_has_passed_gets_its_dead_letter_before_the_commit(client):
     async def before(record, producer):
-        if copier.attempts == [(0, 1)]:
+        if record.offset == 0:
             await rejected(producer)
-            consumer.pause(IN)
 
+    async def write_later(*arguments):
+        limits.append(consumer._session.assignments.offsets_to_commit().popitem()[1].offset)
+        await write(*arguments)
+
+    limits = []
     async with client.producer() as producer, reader(client) as consumer:
-        copier = Copier(consumer, producer, before)
-        await copier.finished(1)
-        consumer.resume(IN)
-        await copier.finished()
+        with held(producer):
+            copier = Copier(consumer, producer, before, dead_letter_topic="dead")
+            await copier.handled()
+            write, consumer._runner._dead_letters.send = consumer._runner._dead_letters.send, write_later
+            consumer.seek(IN, COUNT)
+        await consumer.commit()
         await copier.stop()
-    assert copier.attempts == [(0, 1), (0, 2), *((offset, 1) for offset in range(1, COUNT))]
+    assert (limits, await stored(client, "dead"), await committed(client)) == ([0], [INPUT[0]], COUNT)
 
 
 @pytest.mark.parametrize("target", [0, COUNT])
@@ -309,7 +316,7 @@ async def test_a_seek_cannot_skip_a_failed_record_silently(client, target):
             consumer.seek(IN, target)
             assert consumer._session.assignments.offsets_to_commit().popitem()[1].offset == 0
         if target:
-            with pytest.raises(HandlerFailed, match=r"in-0 offset 0.*a seek has skipped"):
+            with pytest.raises(HandlerFailed, match=r"in-0 offset 0.*RejectedByValidator"):
                 (await copier.ended()).result()
         else:
             await copier.finished()
@@ -341,22 +348,9 @@ async def test_a_handler_cannot_pass_the_failed_output_of_another_key(client, ac
     assert (outcomes, await committed(client)) == (["refused"], COUNT)
 
 
-async def test_a_repeated_handler_may_commit_its_own_record(client):
-    async def before(record, producer):
-        if copier.attempts == [(0, 1)]:
-            await rejected(producer)
-        elif copier.attempts[-1] == (0, 2):
-            await consumer.commit({IN: 1})
-
-    async with client.producer() as producer, reader(client) as consumer:
-        copier = Copier(consumer, producer, before)
-        await copier.finished()
-        await copier.stop()
-
-
 @SUSPENDS
 @pytest.mark.parametrize("is_running", [False, True])
-async def test_a_send_that_times_out_is_not_overtaken(client, suspends, is_running):
+async def test_an_explicit_timeout_stops_the_run_and_its_send_is_not_overtaken(client, suspends, is_running):
     """Each record's output has a batch of its own, and only the first reaches its deadline."""
 
     async def copy(record, producer):
@@ -367,7 +361,7 @@ async def test_a_send_that_times_out_is_not_overtaken(client, suspends, is_runni
         deliveries.append(await producer.send("out", record.value.ljust(600), key=record.key))
 
     deliveries, has_timed_out = [], asyncio.Event()
-    async with client.producer(batch_size=1024) as producer, reader(client) as consumer:
+    async with client.producer(batch_size=1024, delivery_timeout_ms=LONG_MS) as producer, reader(client) as consumer:
         await client._cluster.topic("out")
         with held(producer) as writer:
             run = asyncio.create_task(consumer.run(copy, producer=producer, retry=flyq.Retry(2, "1ms")))
@@ -377,9 +371,9 @@ async def test_a_send_that_times_out_is_not_overtaken(client, suspends, is_runni
         await until(lambda: deliveries[0].done)
         await committed(client)  # lets the run release the fence, if it wrongly would
         has_timed_out.set()
-        await until(lambda: consumer._session.assignments.by_tp[IN].tracker.committable == COUNT)
-    await run
-    assert [value.strip() for value in await stored(client)] == INPUT
+        with pytest.raises(HandlerFailed, match=r"in-0 offset 0.*DeliveryTimeout"):
+            await asyncio.wait_for(run, HANG_SECONDS)
+    assert (await stored(client), await committed(client)) == ([], 0)
 
 
 # -- threads and queues --------------------------------------------------------------------------------------
@@ -408,7 +402,7 @@ async def test_threads_with_the_asyncio_client(client, fails):
                 await until(lambda: len(calls) == COUNT)
             await until(lambda: consumer._session.assignments.by_tp[IN].tracker.committable == COUNT)
         await run
-    assert last_copies(await stored(client)) == [value for value in INPUT if not (fails and value == INPUT[BAD])]
+    assert copies(await stored(client)) == [value for value in INPUT if not (fails and value == INPUT[BAD])]
     assert await stored(client, "dead") == [INPUT[BAD]] * fails
 
 
@@ -431,9 +425,9 @@ def test_the_blocking_client(flyq_broker, address, kind, fails):
             block_until(lambda: progress() == COUNT)
         run.result(HANG_SECONDS)
     output = [record.value for record in flyq_broker.read_records("out")]
-    assert sorted(last_copies(output), key=int) == [value for value in INPUT if not (fails and value == INPUT[BAD])]
+    assert sorted(output, key=int) == [value for value in INPUT if not (fails and value == INPUT[BAD])]
     assert [record.value for record in flyq_broker.read_records("dead")] == [INPUT[BAD]] * fails
-    assert [call for call in calls if call[1] > 1] == [(BAD, 2)] * fails
+    assert sorted(calls) == [(offset, 1) for offset in range(COUNT)]
 
 
 def test_a_queue_returns_the_jobs_whose_output_is_not_stored_when_it_stops(address):
@@ -445,6 +439,7 @@ def test_a_queue_returns_the_jobs_whose_output_is_not_stored_when_it_stops(addre
         held(producer),
         client.worker("in", group_id="g") as worker,
     ):
+        producer.send("out", b"")  # otherwise the first handlers wait for the metadata, and prefetched jobs return
         run = pool.submit(worker.run, copier_of(calls, fails=False), producer=producer, **options)
         block_until(lambda: len(calls) == COUNT)
         worker._connection.background.call_soon(worker._inner._runner.request_stop)

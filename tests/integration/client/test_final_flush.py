@@ -52,7 +52,8 @@ async def call(owner, method, *arguments, **options):
     if type(owner).__module__.startswith("flyq.sync"):
         return await asyncio.to_thread(getattr(owner, method), *arguments, **options)
     method = {"close": "aclose", "__exit__": "__aexit__"}.get(method, method)
-    return await getattr(owner, method)(*arguments, **options)
+    result = getattr(owner, method)(*arguments, **options)
+    return result if method == "send_nowait" else await result
 
 
 @contextlib.asynccontextmanager
@@ -300,7 +301,7 @@ async def test_failures_are_raised_once_with_their_number_and_first_cause(fake, 
     async with opened(api, fake.address) as (client, producer):
         await call(producer, "send_many", "t", [b"refused"] * 2)
         assert isinstance((await call(producer, "send_many", "t", [b"stored", 7])).first_error, InvalidRecord)
-        await call(producer, "send", "missing", b"v")
+        await call(producer, "send_nowait", "missing", b"v")
         with pytest.raises(DeliveryFailed, match="3 records failed; first cause: NotAuthorized: no writes") as raised:
             await (call(producer, "flush") if end == "flush" else finish(client, producer, end))
         await call(producer, "close")
@@ -310,7 +311,7 @@ async def test_failures_are_raised_once_with_their_number_and_first_cause(fake, 
 
 async def test_a_record_that_the_blocking_producer_rejects_later_is_counted(fake):
     async with opened(flyq.sync, fake.address, buffer_memory=1024) as (_, producer):
-        await call(producer, "send", "t", bytes(2000))
+        await call(producer, "send_nowait", "t", bytes(2000))
         with pytest.raises(DeliveryFailed, match="1 record failed; first cause: RecordTooLarge"):
             await call(producer, "close")
 
@@ -318,7 +319,7 @@ async def test_a_record_that_the_blocking_producer_rejects_later_is_counted(fake
 async def test_the_client_raises_the_failures_of_a_dropped_producer(fake):
     async with opened(flyq.sync, fake.address) as (client, _):
         with pytest.warns(ResourceWarning):
-            await asyncio.to_thread(lambda: client.producer().send("missing", b"v"))
+            await asyncio.to_thread(lambda: client.producer().send_nowait("missing", b"v"))
             await until(lambda: client._connection.inboxes[0].has_ended)
         later = await call(client, "producer")
         await call(later, "close")
@@ -356,7 +357,7 @@ async def test_closing_waits_through_an_outage(fake, set_default, api):
 )
 async def test_a_failure_at_exit_sets_the_status_and_skips_no_cleanup(fake, tmp_path, ending, raise_errors, code):
     unclosed = f"file = open({str(tmp_path / 'file')!r}, 'w'); file.write('buffered')\n"
-    script = f"{unclosed}producer.send('missing', b'v'){ending}"
+    script = f"{unclosed}producer.send_nowait('missing', b'v'){ending}"
     async with program(script, fake.address, 5_000, raise_errors) as process:
         _, errors = await process.communicate()
     assert (process.returncode, stored(fake), (tmp_path / "file").read_text()) == (code, 1, "buffered")

@@ -1,4 +1,4 @@
-"""`flush` and closing raise the failures that the application has not read, to every caller that may have sent them."""
+"""`flush` and closing raise the failures that the application has not read."""
 
 import asyncio
 import threading
@@ -51,8 +51,6 @@ async def producer(api, fake, options):
 
 @asynccontextmanager
 async def one_thread():
-    """Not a pool's thread, whose flushes may be for different requests."""
-
     def serve():
         for future, function in iter(calls.get, None):
             try:
@@ -108,6 +106,11 @@ def call(callers):
     return callers[0]
 
 
+@pytest.fixture
+def no_repeats(monkeypatch):
+    monkeypatch.setattr("flyq.client.producer.failed_records._REPEAT_SECONDS", 0)
+
+
 def close(producer):
     return producer.aclose() if isinstance(producer, flyq.Producer) else producer.close()
 
@@ -133,13 +136,13 @@ SENDS = {
     "values": (2, lambda producer: producer.send_many("t", [b"v"] * 2)),
     "pairs": (2, lambda producer: producer.send_many("t", [(b"k", b"v")] * 2)),
     "invalid": (1, lambda producer: producer.send_many("t", [7])),
-    "unknown topic": (1, lambda producer: producer.send("missing", b"v")),
+    "unknown topic": (1, lambda producer: producer.send_nowait("missing", b"v")),
 }
 
 
 @pytest.mark.parametrize("has_metadata", [False, True])
 @pytest.mark.parametrize(("count", "send"), SENDS.values(), ids=SENDS)
-async def test_a_sender_gets_its_failure_after_another_flush(fake, producer, callers, count, send, has_metadata):
+async def test_a_sender_gets_its_failure_after_another(fake, producer, callers, count, send, has_metadata, no_repeats):
     sender, other = callers
     await refuse_writes(fake, producer, other, has_metadata)
     await sender(send, producer)
@@ -156,41 +159,45 @@ async def test_closing_raises_what_no_flush_has_raised(fake, producer, call, cou
 
 @pytest.mark.parametrize("options", [{"raise_errors": False}])
 async def test_best_effort_raises_nothing(producer, call, caplog):
-    await call(producer.send, "missing", b"v")
+    await call(producer.send_nowait, "missing", b"v")
     await call(producer.flush)
     await call(close, producer)
     await until(lambda: "the delivery of 1 record failed" in caplog.text)
 
 
-async def test_a_later_request_gets_only_later_failures(producer, call, new_caller):
-    await call(producer.send, "missing", b"v")
+async def test_a_later_request_gets_only_later_failures(producer, call, new_caller, no_repeats):
+    await call(producer.send_nowait, "missing", b"v")
     assert await failures(call(producer.flush)) == 1
     async with new_caller() as later:
         await later(producer.send, "t", b"v")
         assert await failures(later(producer.flush)) == 0
-        await later(producer.send, "missing", b"v")
+        await later(producer.send_nowait, "missing", b"v")
         assert [await failures(each(producer.flush)) for each in (call, later)] == [1, 1]
 
 
 @SYNC_ONLY
 async def test_a_thread_that_flushes_for_several_tasks_raises_to_each(producer):
-    await asyncio.to_thread(producer.send, "missing", b"v")
+    await asyncio.to_thread(producer.send_nowait, "missing", b"v")
     assert [await failures(asyncio.to_thread(producer.flush)) for _ in range(2)] == [1, 1]
-
-
-@SYNC_ONLY
-async def test_a_thread_that_threading_does_not_list_gets_recent_failures_once(producer, call, callers, monkeypatch):
-    await call(producer.send, "missing", b"v")
-    assert await failures(call(producer.flush)) == 1
-    monkeypatch.setattr(threading, "_DummyThread", threading.Thread)
-    assert [await failures(callers[1](producer.flush)) for _ in range(2)] == [1, 0]
 
 
 @ASYNC_ONLY
 async def test_a_flush_in_a_task_of_its_own_is_its_callers(producer, call):
-    await producer.send("missing", b"v")
+    producer.send_nowait("missing", b"v")
     assert await failures(call(producer.flush)) == 1
     assert [await failures(asyncio.create_task(producer.flush())) for _ in range(2)] == [1, 0]
+
+
+@pytest.mark.parametrize("is_split", [False, True])
+@ASYNC_ONLY
+async def test_a_flush_reads_only_its_own_records_of_a_shared_batch(fake, producer, callers, is_split):
+    first, second = callers
+    await refuse_writes(fake, producer, first)
+    if is_split:
+        fake.script(apis.PRODUCE, RecordTooLarge("too large", {"limit": 500}))
+    for call in (first, second, second, first, second):
+        await call(producer.send, "t", bytes(200))
+    assert [await failures(each(producer.flush)) for each in (first, first, second, first)] == [5, 3, 3, 0]
 
 
 def _result(delivery):
@@ -215,7 +222,7 @@ async def test_a_failure_that_is_read_after_a_flush_is_not_raised_to_others(fake
     sender, other = callers
     await refuse_writes(fake, producer, other)
     deliveries = await sender(lambda: [producer.send_nowait("t", b"v") for _ in range(2)])
-    assert await failures(sender(producer.flush)) == 2
+    assert await failures(other(producer.flush)) == 2
     await sender(_result, deliveries[1])
     assert await failures(other(producer.flush)) == 1
 
@@ -280,14 +287,14 @@ async def test_unread_failures_are_counted_in_limited_memory_and_stay_readable(p
 
 @SYNC_ONLY
 async def test_closing_raises_a_record_that_never_reached_the_buffer(producer, call):
-    await call(producer.send, "t", bytes(600_000))
+    await call(producer.send_nowait, "t", bytes(600_000))
     assert await failures(call(producer.close)) == 1
 
 
 @SYNC_ONLY
 async def test_a_defect_in_passing_records_on_fails_them(producer, call, monkeypatch):
     monkeypatch.setattr("flyq.client.producer.writer.Writer.send_or_defer", None)
-    delivery = await call(producer.send, "t", b"v")
+    delivery = await call(producer.send_nowait, "t", b"v")
     assert await failures(call(producer.close)) == 1
     assert "TypeError" in str(delivery.exception())
 
@@ -296,7 +303,7 @@ async def test_a_defect_in_passing_records_on_fails_them(producer, call, monkeyp
 async def test_closing_counts_the_records_that_a_defect_has_left_queued(producer, call, monkeypatch):
     monkeypatch.setattr("flyq.sync.inbox.Inbox._take", None)
     monkeypatch.setattr("asyncio.base_events.logger.disabled", True)
-    await call(lambda: [producer.send("t", b"v") for _ in range(3)])
+    await call(lambda: [producer.send_nowait("t", b"v") for _ in range(3)])
     assert await failures(call(producer.close)) == 3
     assert isinstance(producer._own_writer._inbox._close_task.exception(), TypeError)
 

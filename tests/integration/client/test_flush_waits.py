@@ -60,7 +60,10 @@ async def test_a_flush_does_not_wait_for_later_sends(fake, producer):
 
 
 async def test_a_send_that_ends_unbuffered_concerns_only_its_caller(fake, producer):
-    _, cancelled, invalid = await begin(*(producer.send("t", bytes(size)) for size in (60_000, 60_000, 200_000)))
+    async def send(size):
+        await producer.send("t", bytes(size))
+
+    _, cancelled, invalid = await begin(*(send(size) for size in (60_000, 60_000, 200_000)))
     (flushing,) = await begin(producer.flush())
     cancelled.cancel()
     await flushing

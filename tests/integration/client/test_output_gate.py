@@ -1,7 +1,8 @@
-"""A group commits, and a queue accepts, nothing past an unread failure of its client's producers."""
+"""A group commits, and a queue accepts, nothing past an unread failure of its process's producers."""
 
 import asyncio
 import os
+import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,7 @@ from itertools import count
 import pytest
 
 import flyq
-from flyq.errors import DeliveryFailed, KeyRequired, UnknownGroup
+from flyq.errors import DeliveryFailed, RejectedByValidator, UnknownGroup
 from flyq.testing import FlyqBroker
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.waiting import until
@@ -26,7 +27,7 @@ _names = count()
 @pytest.fixture(scope="module")
 def broker():
     with FlyqBroker() as broker:
-        broker.create_topic("out", configs={"cleanup.policy": "compact"})
+        broker.create_topic("out", configs={"validators": "key-required"})
         broker.create_topic("out-dead")
         yield broker
 
@@ -74,7 +75,7 @@ async def send(client, producer, record):
 
 
 async def swallow_flush(client, producer, record):
-    await send(client, producer, record)
+    await asyncio.create_task(send(client, producer, record))
     with suppress(DeliveryFailed):
         await producer.flush()
 
@@ -92,6 +93,31 @@ async def in_a_task(client, producer, record):
 HIDING = pytest.mark.parametrize("copy", [send, swallow_flush, closed_producer, in_a_task])
 
 
+async def test_a_loop_that_catches_the_flush_of_its_own_record_continues(client, name):
+    producer = client.producer()
+    async with consumer_of(client, name) as consumer:
+        for _ in range(RECORDS):
+            await send(client, producer, await consumer.getone())
+            with suppress(DeliveryFailed):
+                await producer.flush()
+    assert await committed(client, name) == RECORDS
+
+
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_handler_that_catches_the_flush_of_another_producer_stops_the_run(client, name, kind):
+    other = client.producer()
+
+    async def handle(record):
+        await send(client, other, record)
+        with suppress(DeliveryFailed):
+            await other.flush()
+
+    async with asyncio.timeout(20), reader_of(client, name, kind) as reader:
+        with pytest.raises(DeliveryFailed):
+            await reader.run(handle, dead_letter_topic=None)
+    assert await committed(client, name) <= REFUSED
+
+
 @HIDING
 async def test_a_loop_raises(client, name, copy):
     producer = client.producer(linger_ms=60_000)
@@ -101,7 +127,7 @@ async def test_a_loop_raises(client, name, copy):
                 await copy(client, producer, record)
         with pytest.raises(DeliveryFailed):
             await consumer.getmany()
-    assert type(caught.value.__cause__) is KeyRequired and await committed(client, name) <= REFUSED
+    assert type(caught.value.__cause__) is RejectedByValidator and await committed(client, name) <= REFUSED
 
 
 @HIDING
@@ -136,7 +162,7 @@ async def test_a_manual_commit_raises_until_the_failure_is_read(client, name):
             with pytest.raises(DeliveryFailed):
                 await consumer.commit()
         assert await committed(client, name) == 0
-        assert type(deliveries[REFUSED].exception()) is KeyRequired
+        assert type(deliveries[REFUSED].exception()) is RejectedByValidator
         await consumer.commit()
     assert await committed(client, name) == RECORDS
 
@@ -235,6 +261,80 @@ async def test_the_sends_of_a_failed_attempt_do_not_stop_the_run(client, name, k
             raise ValueError
 
     assert await run_until_all_committed(client, name, kind, handle, producer=client.producer()) == [None]
+
+
+@pytest.mark.parametrize("sender", ["handler", "task"])
+async def test_the_failure_of_a_long_handler_stops_no_other_group(client, name, sender, monkeypatch):
+    monkeypatch.setattr("flyq.client.output_gate._READ_SECONDS", HANG_SECONDS)
+
+    async def handle(record, producer):
+        if record.key is None:
+            await (send if sender == "handler" else in_a_task)(client, producer, record)
+            await neighbour.commit({flyq.TopicPartition(name, 0): 1})
+
+    async with client.consumer(name, group_id=f"{name}-other", enable_auto_commit=False) as neighbour:
+        await neighbour.getone()
+        async with asyncio.timeout(HANG_SECONDS / 2):
+            assert await run_until_all_committed(client, name, "group", handle, producer=client.producer()) == [None]
+
+
+async def test_a_failure_that_nothing_can_read_refuses_a_commit_at_once(broker, client, name, monkeypatch):
+    monkeypatch.setattr("flyq.client.output_gate._READ_SECONDS", 10 * HANG_SECONDS)
+    async with asyncio.timeout(HANG_SECONDS), consumer_of(client, name, enable_auto_commit=False) as consumer:
+        await consumer.getone()
+        with flyq.sync.connect(broker.bootstrap_servers) as other, suppress(DeliveryFailed):
+            await asyncio.to_thread(lambda: other.producer().send("out", b"") and None)
+            with pytest.raises(DeliveryFailed):
+                await consumer.commit()
+
+
+async def test_closing_does_not_wait_long_for_a_failure_to_be_read(client, name, monkeypatch):
+    monkeypatch.setattr("flyq.client.output_gate._READ_SECONDS", 10 * HANG_SECONDS)
+    with pytest.raises(DeliveryFailed, match="are not committed"):
+        async with consumer_of(client, name, auto_commit_interval_ms=600_000) as consumer:
+            kept = await read_and_copy(client, consumer)
+    assert kept[REFUSED].exception()
+
+
+async def test_a_blocking_commit_in_a_coroutine_does_not_deadlock(broker, client, name, monkeypatch):
+    monkeypatch.setattr("flyq.client.output_gate._BLOCKED_SECONDS", 0.2)
+    producer = client.producer()
+    assert (await producer.send_many("out", [(b"k", b"v"), (None, b"v")])).first_error
+    with (
+        flyq.sync.timeout(HANG_SECONDS),
+        flyq.sync.connect(broker.bootstrap_servers) as blocking,
+        consumer_of(blocking, name, enable_auto_commit=False) as consumer,
+    ):
+        consumer.getone()
+        consumer.commit()  # the producer is idle
+        producer.send_nowait("out", consumer.getone().value, key=b"k")
+        with pytest.raises(flyq.errors.DeliveryTimeout, match="its event loop is blocked"):
+            consumer.commit()
+        assert await committed(client, name) == 1
+        await producer.flush()
+        consumer.commit()
+    assert await committed(client, name) == 2
+
+
+def test_records_that_a_closed_event_loop_has_left_stop_only_earlier_consumers(broker, name):
+    program = """if True:
+        import asyncio, sys, flyq
+        async def send():
+            await (client := flyq.connect(sys.argv[1])).start()
+            client.producer().send_nowait("out", b"v", key=b"k")
+        with flyq.sync.connect(sys.argv[1]) as client:
+            for sends in (True, False):
+                try:
+                    with client.consumer(sys.argv[2], group_id=sys.argv[2]) as consumer:
+                        print(consumer.getone().offset)
+                        if sends:
+                            asyncio.run(send())
+                except flyq.errors.DeliveryFailed as error:
+                    print("not closed" in error.message)
+    """
+    command = [sys.executable, "-c", program, broker.bootstrap_servers, name]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS, check=True)
+    assert result.stdout.split() == ["0", "True", "0"]
 
 
 async def jobs_left(client, name):
@@ -389,8 +489,9 @@ async def test_a_commit_in_a_callback_does_not_wait_for_later_callbacks(broker, 
 
 
 APPLICATION = """
-import contextlib, os, flyq
+import contextlib, os, flyq, flyq.client.output_gate
 
+flyq.client.output_gate._READ_SECONDS = 0.05
 CLIENT = flyq.sync.connect(os.environ["BROKERS"])
 PRODUCER = CLIENT.producer(linger_ms=60_000, raise_errors=os.environ["RAISES"] == "True")
 producers = []

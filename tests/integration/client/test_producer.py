@@ -454,7 +454,7 @@ async def test_deleted_topics_are_forgotten(
 
 async def test_a_missing_topic_fails_the_delivery(broker: FakeBroker, client: Client) -> None:
     async with client.producer() as producer:
-        delivery = await producer.send("nope", b"v")
+        delivery = producer.send_nowait("nope", b"v")
         with pytest.raises(e.UnknownTopic, match="nope"):
             await delivery
         assert isinstance(delivery.exception(), e.UnknownTopic)

@@ -75,7 +75,7 @@ async def test_the_blocking_producer_counts_only_the_invalid_record(broker, clie
     def send():
         with flyq.sync.connect(broker.bootstrap_servers) as blocking:
             producer = blocking.producer(linger_ms=10_000)
-            deliveries = [producer.send(topic, b"%d" % n, key=None if n == 1 else b"%d" % n) for n in range(3)]
+            deliveries = [producer.send_nowait(topic, b"%d" % n, key=None if n == 1 else b"k") for n in range(3)]
             with pytest.raises(e.DeliveryFailed) as caught:
                 producer.flush()
             return caught.value.details["records"], [each.exception() is None for each in deliveries]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from flyq.model.security import ANONYMOUS, Acl, Operation, ResourceKind, Securit
 from flyq.protocol.request import Peer
 from flyq.security.authn.scram import ScramClient, ScramServer
 from flyq.security.authn.tokens import check_token
+from tests.support.timeouts import HANG_SECONDS
 
 ADMIN, SHOP = "User:admin", "User:shop"
 EVERYTHING = Acl(ADMIN, Operation.ALL, ResourceKind.ALL, "*")
@@ -206,3 +208,32 @@ async def test_a_pattern_matches_only_readable_topics(listener: FakeListener, gr
             assert (await consumer.getone()).topic == "in.b"
             with pytest.raises(e.NotAuthorized):
                 await shop.consumer("secrets", wait_for_topics=True).start()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["group", "queue"])
+async def test_a_missing_permission_is_raised_and_stops_a_run(listener: FakeListener, kind: str) -> None:
+    async def handle(method, record, producer):
+        calls.append(method)
+        result = getattr(producer, method)("out", [b"v"] if method == "send_many" else b"v")
+        await (result if asyncio.iscoroutine(result) else asyncio.sleep(0))
+
+    calls, methods = [], ["send", "send_and_wait", "send_nowait", "send_many"]
+    rights = [(Operation.READ, ResourceKind.TOPIC, "*"), (Operation.READ, ResourceKind.GROUP, "g")]
+    rights.append((Operation.WRITE, ResourceKind.TOPIC, "dead"))
+    async with listener.connect(ADMIN) as client:
+        await client.admin.create_topics(["in", "out", "dead"])
+        await client.producer().send_and_wait("in", b"v")
+        await client.admin.create_user("admin")
+        await client.admin.create_user("shop")
+        await client.admin.alter_acls([EVERYTHING, *(Acl(SHOP, *right) for right in rights)])
+        await client.admin.enforce_acls(True)
+    async with listener.connect(SHOP) as shop, shop.producer() as producer:
+        with pytest.raises(flyq.errors.NotAuthorized, match="write topic out"):
+            await producer.send("out", b"v")
+        for method in methods:
+            async with (shop.consumer if kind == "group" else shop.worker)("in", group_id="g") as reader:
+                run = reader.run(partial(handle, method), producer=producer, dead_letter_topic="dead")
+                with pytest.raises(flyq.errors.HandlerFailed, match="NotAuthorized"):
+                    await asyncio.wait_for(run, HANG_SECONDS)
+        assert calls == methods and [batch async for batch in shop.read("dead")] == []

@@ -1,4 +1,4 @@
-"""Requests that share a producer: none succeeds although its record has failed, and later ones do not fail for it."""
+"""Requests that share a producer: none succeeds although its record has failed, and later ones fail only briefly."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -24,7 +24,8 @@ class Service:
         self.is_sync = not isinstance(producer, flyq.Producer)
 
     async def directly(self, function):
-        return function() if self.is_sync else await function()
+        if asyncio.iscoroutine(result := function()):
+            await result
 
     async def in_a_task(self, function):
         await asyncio.create_task(self.directly(function))
@@ -39,7 +40,7 @@ class Service:
         await asyncio.get_running_loop().run_in_executor(self.pool, function)
 
     async def send(self, way, topic):
-        await getattr(self, way)(partial(self.producer.send, topic, b"v"))
+        await getattr(self, way)(partial(self.producer.send_nowait, topic, b"v"))
 
     async def flush(self, way):
         """Return whether the flush has succeeded."""
@@ -78,15 +79,10 @@ async def service(api, address):
 TASKS = ["directly", "in_a_task"]
 WAYS = {flyq: TASKS, flyq.sync: [*TASKS, "to_thread", "anyio_thread", "executor"]}
 ALL_FORMS = [(api, sending, flushing) for api, ways in WAYS.items() for sending in ways for flushing in ways]
-OWN_SENDS = [(api, flushing) for api, ways in WAYS.items() for flushing in ways if flushing != "executor"]
-SERVER_SENDS = pytest.mark.parametrize("server_sends", [False, True])
 
 
-@SERVER_SENDS
 @pytest.mark.parametrize(("api", "sending", "flushing"), ALL_FORMS)
-async def test_a_request_fails_although_another_has_flushed_first(service, sending, flushing, server_sends):
-    if server_sends:
-        await service.send("directly", "t")
+async def test_a_request_fails_although_another_has_flushed_first(service, sending, flushing):
     turn = asyncio.Event()
     refused = asyncio.create_task(service.request(sending, flushing, "missing", turn))
     await until(lambda: failed_records(service))
@@ -98,62 +94,43 @@ async def test_a_request_fails_although_another_has_flushed_first(service, sendi
 
 def failed_records(service):
     writer = service.producer._writer
-    return writer is not None and writer.final_flush.failures.has_unread
+    return writer is not None and writer.final_flush.failures.unread
 
 
-@SERVER_SENDS
-@pytest.mark.parametrize("has_flushed", [False, True])
-@pytest.mark.parametrize(("api", "flushing"), OWN_SENDS)
-async def test_later_requests_succeed(service, flushing, has_flushed, server_sends):
-    if server_sends:
-        assert await service.request("directly", "directly", "t")
-    if has_flushed:
-        assert not await asyncio.create_task(service.request("directly", flushing, "missing"))
-    else:
-        await asyncio.create_task(service.send("directly", "missing"))
-        await until(lambda: failed_records(service))
-    assert all([await asyncio.create_task(service.request("directly", flushing, "t")) for _ in range(5)])
+@pytest.fixture
+def end_repeats(monkeypatch):
+    return partial(monkeypatch.setattr, "flyq.client.producer.failed_records._REPEAT_SECONDS", 0)
 
 
-@pytest.mark.parametrize("api", [flyq.sync])
-@pytest.mark.parametrize("way", WAYS[flyq.sync])
-async def test_later_jobs_that_send_and_flush_succeed(service, way):
-    def job(topic):
-        service.producer.send(topic, b"v")
-        service.producer.flush()
-
-    await service.send("directly", "t")  # every job inherits this context
-    with pytest.raises(DeliveryFailed):
-        await getattr(service, way)(partial(job, "missing"))
-    for _ in range(5):
-        await getattr(service, way)(partial(job, "t"))
+@pytest.mark.parametrize("api", WAYS)
+async def test_a_task_that_flushes_reads_its_own_failure(service):
+    assert not await asyncio.create_task(service.request("directly", "directly", "missing"))
+    assert not failed_records(service)
+    outcomes = [await service.request("directly", "directly", topic) for topic in ("t", "missing", "t")]
+    assert outcomes == [True, False, True]
 
 
-@pytest.mark.parametrize(("api", "flushing"), OWN_SENDS)
-async def test_a_loop_gets_a_failure_once(service, flushing):
-    await asyncio.create_task(service.send("directly", "t"))  # a sender that never flushes
-    outcomes = [await service.request("directly", flushing, topic) for topic in ("missing", "t", "t", "missing", "t")]
-    assert outcomes == [False, True, True, False, True]
+@pytest.mark.parametrize(("api", "sending", "flushing"), [form for form in ALL_FORMS if set(form[1:]) != {"directly"}])
+async def test_any_other_failure_is_repeated_for_a_while(service, sending, flushing, end_repeats):
+    outcomes = [await service.request(sending, flushing, topic) for topic in ("missing", "t")]
+    assert outcomes == [False, False] and failed_records(service)
+    end_repeats()
+    assert await asyncio.create_task(service.request("directly", "directly", "t"))
 
 
-@pytest.mark.parametrize(("api", "sending"), [(api, way) for api, ways in WAYS.items() for way in ways])
-async def test_a_loop_whose_children_send_gets_a_failure_once(service, sending):
-    outcomes = [await service.request(sending, "directly", topic) for topic in ("missing", "t", "t")]
-    assert outcomes == [False, True, True]
-
-
-@pytest.mark.parametrize("api", [flyq.sync])
-async def test_a_flush_for_an_unknown_request_stops_raising_after_two_minutes(service, monkeypatch):
-    outcomes = [await service.request("directly", "executor", topic) for topic in ("missing", "t")]
-    monkeypatch.setattr("flyq.client.producer.failed_records._UNKNOWN_AGE_SECONDS", 0)
-    assert outcomes == [False, False] and await service.flush("executor")
+@pytest.mark.parametrize(("api", "way"), [(flyq, "directly"), (flyq.sync, "directly"), (flyq.sync, "executor")])
+async def test_a_sender_gets_its_failure_once_however_old_it_is(service, way, end_repeats):
+    end_repeats()
+    await service.send(way, "missing")
+    assert [await service.flush("in_a_task") for _ in range(2)] == [False, True]
+    assert [await service.flush(way) for _ in range(2)] == [False, True]
 
 
 @pytest.mark.parametrize("api", [flyq])
-async def test_ended_senders_take_limited_memory(service):
-    await asyncio.create_task(service.send("directly", "missing"))
-    for _ in range(1_000):
-        await asyncio.create_task(service.send("directly", "t"))
-    assert len(service.producer._writer.failures._periods._periods) < 200
-    assert not await asyncio.create_task(service.flush("directly"))
-    assert not await service.flush("in_a_task")
+async def test_the_failures_of_ended_senders_take_limited_memory(service):
+    for _ in range(500):
+        await asyncio.create_task(service.send("directly", "missing"))
+        await service.producer._writer.flush()
+    assert len(failed_records(service)) < 200
+    with pytest.raises(DeliveryFailed, match="of 500 records"):
+        await service.producer.flush()

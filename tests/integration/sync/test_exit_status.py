@@ -10,13 +10,20 @@ from flyq.testing import FlyqBroker
 pytestmark = pytest.mark.slow
 
 PRELUDE = """
-import atexit, contextlib, sys, time
+import asyncio, atexit, contextlib, io, sys, time
 import flyq.sync
 
 def send():
     client = flyq.sync.connect(sys.argv[1])
     producer = client.producer()
-    return client, producer, producer.send("missing", b"v")
+    return client, producer, producer.send_nowait("missing", b"v")
+
+async def send_unclosed(method):
+    await (client := flyq.connect(sys.argv[1])).start()
+    producer = client.producer()
+    producer.send_nowait("missing", b"v")
+    if method:
+        await getattr(producer, method)()
 
 def close_quietly(client):
     with contextlib.suppress(flyq.errors.DeliveryFailed):
@@ -31,6 +38,11 @@ PROGRAMS = {
     "flushed at exit": (120, "kept = send(); atexit.register(kept[1].flush)"),
     "caught at exit": (0, "kept = send(); atexit.register(close_quietly, kept[0])"),
     "caught": (0, "kept = send(); close_quietly(kept[0])"),
+    "stderr replaced at exit": (120, "atexit.register(setattr, sys, 'stderr', io.StringIO()); kept = send()"),
+    "uncaught exception": (1, "kept = send(); 1 / 0"),
+    "asyncio": (120, "asyncio.run(send_unclosed(None))"),
+    "asyncio at exit": (120, "atexit.register(lambda: asyncio.run(send_unclosed(None)))"),
+    "asyncio flushed at exit": (120, "atexit.register(lambda: asyncio.run(send_unclosed('flush')))"),
     "read after the drop": (0, "send()[2].exception()"),
 }
 

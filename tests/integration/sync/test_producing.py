@@ -280,9 +280,9 @@ def test_invalid_records(client: sync.Client, topic: str) -> None:
         for wrong in ({"value": "text"}, {"key": 1}, {"headers": [("a",)]}, {"timestamp": -1}):
             with pytest.raises(e.InvalidRecord):
                 producer.send(topic, **wrong)  # type: ignore[arg-type]
-        large = producer.send(topic, bytes(20_000))
-        elsewhere = producer.send(topic, b"v", partition=7)
-        odd = producer.send(topic, b"v", partition="x")  # type: ignore[arg-type]
+        large = producer.send_nowait(topic, bytes(20_000))
+        elsewhere = producer.send_nowait(topic, b"v", partition=7)
+        odd = producer.send_nowait(topic, b"v", partition="x")  # type: ignore[arg-type]
         good = producer.send(topic, b"v")
         with pytest.raises(e.RecordTooLarge):
             large.result(10)
@@ -299,7 +299,7 @@ def test_invalid_records(client: sync.Client, topic: str) -> None:
 def test_each_caller_gets_its_own_exception(client: sync.Client, topic: str) -> None:
     """Two callers that wait on one delivery get errors of their own, with tracebacks that lead to their lines."""
     with client.producer() as producer:
-        delivery = producer.send("nowhere", b"v")
+        delivery = producer.send_nowait("nowhere", b"v")
         caught: list[BaseException] = []
         for _ in range(2):
             try:

@@ -5,7 +5,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.group import committer as module
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.committer import Committer
@@ -23,7 +22,7 @@ class Consumer:
 
     def __init__(self):
         cluster = Mock(spawn=lambda work, name: asyncio.create_task(work), settings=Mock(request_timeout_ms=1000))
-        gate = OutputGate(ProducerRegistry(), "")
+        gate = OutputGate("")
         self.committer = Committer(cluster, b"g", lambda keys: CommitIdentity(b"m", 0, 7, keys), gate, is_member=False)
         self.owned, self.results = AssignedPartition(KEY, 1), []
         self.sent = []

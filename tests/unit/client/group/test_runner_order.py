@@ -17,7 +17,6 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from flyq import Producer, Retry
-from flyq.client.cluster.producer_registry import ProducerRegistry
 from flyq.client.events import Notifier
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.confirmation import Confirmation
@@ -47,7 +46,7 @@ class Group:
 
     membership = rebalance = None
     group_id = b"g"
-    gate = OutputGate(ProducerRegistry(), "")
+    gate = OutputGate("")
 
     def __init__(self, keys: str, ordering: str, concurrency: int, shutdown: float, kind: type = PassRunner) -> None:
         self.kind = kind

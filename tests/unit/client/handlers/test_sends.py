@@ -33,7 +33,7 @@ def moved_apart():
 def sends_of(*results):
     sends = TrackedSends(None, False)
     for result in results:
-        sends.add(result, True)
+        sends.add(result, None)
     return sends
 
 
@@ -67,7 +67,7 @@ async def test_stored_sends_confirm_the_attempt(count):
 
 async def test_a_task_that_the_handler_left_behind_may_still_send():
     sends = sends_of()
-    asyncio.get_running_loop().call_soon(sends.add, failed(), True)
+    asyncio.get_running_loop().call_soon(sends.add, failed(), None)
     with pytest.raises(DeliveryFailed):
         await sends.confirm()
 

@@ -50,13 +50,6 @@ def test_latency_does_not_keep_the_window_closed(latency):
     assert window.size > 500
 
 
-def test_the_window_begins_again_after_a_failure():
-    window = Window(2**25)
-    settle(window, 10**6, 0.005)
-    window.failed()
-    assert window.has_room(1, 0) and not window.has_room(2, 0)
-
-
 def test_a_slow_confirmation_never_opens_the_window():
     window = Window(2**25)
     initial = window.size

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import struct
+import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from contextvars import Context
 from functools import partial
 from random import Random
 from typing import Any
+from weakref import ref
 
 import cbor2
 import pytest
@@ -19,9 +21,9 @@ from flyq.client.partitioner import PARTITIONERS, KeyHash
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.appender import Appender
 from flyq.client.producer.batch import Batch
+from flyq.client.producer.callers import current_caller
 from flyq.client.producer.checked_record import NO_TIMESTAMP, check_record, fields_of
 from flyq.client.producer.queues import TopicQueues
-from flyq.client.producer.send_notes import SendNotes
 from flyq.host import raw
 from flyq.model.errors import InvalidRecord
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
@@ -49,8 +51,8 @@ def large_machine() -> Accumulator:
     return machine(batch_size=1 << 23, buffer_memory=1 << 24, max_request_bytes=1 << 23)
 
 
-def appender_for(acc: Accumulator, queues: TopicQueues, note_send: Callable[[], None] | None = None) -> Appender:
-    return Appender(acc, {"t": queues}, partial(acc.open_batch, now=0.0), SendNotes(note_send))
+def appender_for(acc: Accumulator, queues: TopicQueues) -> Appender:
+    return Appender(acc, {"t": queues}, partial(acc.open_batch, now=0.0))
 
 
 def extend(acc: Accumulator, queues: TopicQueues, items: list[Any], partition: Any = None) -> list[tuple[Batch, int]]:
@@ -185,8 +187,8 @@ def test_checked_records_are_appended_up_to_the_first_of_a_closed_topic() -> Non
 
 
 def test_send_accepts_records_only_in_its_millisecond() -> None:
-    acc, senders = machine(), []
-    appender = appender_for(acc, topic(acc), lambda: senders.append(None))
+    acc = machine()
+    appender = appender_for(acc, topic(acc))
     for other_time in (-1, raw.wall_ms() - 1):
         appender.now_ms = other_time
         assert appender.send("t", b"v", None, None, None, None) is None
@@ -196,19 +198,18 @@ def test_send_accepts_records_only_in_its_millisecond() -> None:
         appender.now_ms = raw.wall_ms()
         delivery = appender.send("t", b"v", None, None, None, None)
     delivery._batch.finish(5, None)
-    assert (delivery.result().offset, delivery.result().timestamp) == (5, appender.now_ms) and senders
+    assert (delivery.result().offset, delivery.result().timestamp) == (5, appender.now_ms)
+    assert delivery._batch.callers == {0: ref(threading.current_thread())}
 
 
-def test_every_new_sender_is_noted() -> None:
-    noted = []
-    notes, first, second = SendNotes(lambda: noted.append(None)), Context(), Context()
+async def test_each_task_and_thread_is_its_own_caller() -> None:
+    async def in_task() -> bool:
+        return current_caller()() is asyncio.current_task()
 
-    def is_noted(context: Context) -> bool:
-        noted.clear()
-        context.run(notes.note)
-        return bool(noted)
+    def in_thread() -> bool:
+        return current_caller()() is threading.current_thread()
 
-    assert is_noted(first) and is_noted(second) and is_noted(first)
-    notes.forget_context()
-    assert is_noted(first)
-    assert all(is_noted(Context()) for _ in range(10)), "a new context may get the address of a dead one"
+    for _ in range(10):  # a new context may get the address of a dead one
+        assert await asyncio.create_task(in_task())
+    assert await in_task() and await asyncio.to_thread(in_thread) and await in_task()
+    assert await asyncio.get_running_loop().run_in_executor(None, in_thread)
