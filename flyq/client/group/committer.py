@@ -69,7 +69,7 @@ class Committer:
         """Commit offsets, and return each partition's error or None.
 
         Offsets submitted while a commit is in flight are coalesced; the last for each partition wins. A request waits
-        for the client's earlier sends, and then takes at most `request_timeout_ms`. Cancelling the call is safe.
+        for the process's earlier sends, and then takes at most `request_timeout_ms`. Cancelling the call is safe.
         """
         if self.redirect is not None:
             await self.redirect()

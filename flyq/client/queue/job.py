@@ -65,7 +65,7 @@ class Job(Generic[K, V]):
     async def accept(self) -> None:
         """Finish the job. Once this returns, the job is never delivered again.
 
-        The client's earlier sends are stored first.
+        The process's earlier sends are stored first.
 
         Raises:
             DeliveryFailed: One of them has failed, and its error is unread. The job returns to the queue.

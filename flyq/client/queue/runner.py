@@ -230,7 +230,7 @@ class JobRunner(HandlerRun):
     # -- failures --------------------------------------------------------------------------------------------
 
     def _on_send_failure(self, job: LockedJob, failure: Failure) -> None:
-        self._spawn(self._on_failure(job, job.count, failure))
+        self._spawn(self._on_failed_attempt(job, failure))
 
     async def _on_failed_attempt(self, job: LockedJob, failure: Failure) -> None:
         if not (self._postpone(job, failure) or self._wait_for_outage(job, failure)):

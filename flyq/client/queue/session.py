@@ -63,7 +63,7 @@ class WorkerSession:
         accepts = self.shared.accepts
         self.shared.gate.is_closing = True
         is_drained = await self._wait_until_drained(seconds * _OUTPUT_FRACTION)
-        message = self._cluster.explain("the worker stopped before the client's earlier sends were acknowledged")
+        message = self._cluster.explain("the worker stopped before the process's earlier sends were acknowledged")
         if count := accepts.give_up(RequestTimedOut(message)):
             message += f", so {count} finished jobs will run again"
             self._cluster.events.emit("commit_failed", message, error="RequestTimedOut", jobs=count)

@@ -209,11 +209,9 @@ def plain(record, producer):
     match kind:
         case "hangs":
             threading.Event().wait()
-        case "failed_send":
-            producer.send(out, TOO_LARGE)
-        case "failed_send_nowait":
+        case "failed_send" | "failed_send_nowait":
             producer.send_many(out, [])  # so that the topic's limit is known
-            producer.send_nowait(out, TOO_LARGE)
+            getattr(producer, kind.removeprefix("failed_"))(out, TOO_LARGE)
         case "failed_send_many":
             producer.send_many(out, (value for value in [TOO_LARGE]))
         case "refused_send":
@@ -262,9 +260,10 @@ async def coroutine(record, producer):
         case "task_exits":
             await asyncio.create_task(coroutine(flyq.ConsumerRecord("", 0, 0, 0, None, "exits"), producer))
         case "failed_send":
+            await producer.send_many(out, [])  # so that the topic's limit is known
             await producer.send(out, TOO_LARGE)
         case "failed_send_nowait":
-            await producer.send_many(out, [])  # so that the topic's limit is known
+            await producer.send_many(out, [])
             producer.send_nowait(out, TOO_LARGE)
         case "failed_send_many":
             await producer.send_many(out, [TOO_LARGE])
@@ -278,7 +277,7 @@ async def coroutine(record, producer):
             producer.send_nowait("mistyped", b"v")
         case "chooses_topic":
             try:
-                await producer.send("mistyped", b"v")
+                await producer.send_and_wait("mistyped", b"v")
             except flyq.errors.UnknownTopic as error:
                 raise flyq.Fail("no such topic") from error
         case "forgets_await":

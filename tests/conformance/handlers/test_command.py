@@ -249,8 +249,8 @@ def test_children_that_cannot_start_end_the_command(start, option, message):
 
 
 def test_retry_on_applies_in_children(start):
-    run = start(ISOLATED, "--retry-on=KeyError", "--retry-on=flyq.errors:UnknownTopic")
-    calls = {"raises": 2, "mistyped_topic": 2, "killed": 2, "retry_after": 2, "frozen": 1, "decoder_outage": 2}
+    run = start(ISOLATED, "--retry-on=KeyError", "--retry-on=flyq.errors:RecordTooLarge")
+    calls = {"raises": 2, "failed_send": 2, "killed": 2, "retry_after": 2, "frozen": 1, "decoder_outage": 2}
     run.send(*calls)
     run.until(lambda: run.finished() == len(calls))
     assert {kind: len(run.calls(kind)) for kind in calls} == calls

@@ -524,7 +524,8 @@ class Storm:
                     await self.clear_faults()
                     self.stopping = True
                     await producing
-                    await producer.flush(20_000)
+                    with contextlib.suppress(e.DeliveryFailed):  # `check` verifies each record's outcome
+                        await producer.flush(20_000)
                 await self.check(consuming)
 
     def count_delivered(self) -> int:

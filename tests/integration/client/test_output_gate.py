@@ -282,8 +282,8 @@ async def test_a_failure_that_nothing_can_read_refuses_a_commit_at_once(broker, 
     monkeypatch.setattr("flyq.client.output_gate._READ_SECONDS", 10 * HANG_SECONDS)
     async with asyncio.timeout(HANG_SECONDS), consumer_of(client, name, enable_auto_commit=False) as consumer:
         await consumer.getone()
-        with flyq.sync.connect(broker.bootstrap_servers) as other, suppress(DeliveryFailed):
-            await asyncio.to_thread(lambda: other.producer().send("out", b"") and None)
+        with flyq.sync.connect(broker.bootstrap_servers) as other, other.producer() as producer:
+            await asyncio.to_thread(lambda: producer.send("out", b"") and None)
             with pytest.raises(DeliveryFailed):
                 await consumer.commit()
 
