@@ -49,11 +49,11 @@ def hang_on_lists(records):
 async def forward(record, producer):
     await producer.send(record.topic + ".out", record.value.upper())
 
-async def misroute(record, producer):
+async def send_invalid(record, producer):
     if record.value == b"send":
-        await producer.send("mistyped", b"v")
+        await producer.send(record.topic + ".out", bytes(20_000))
     elif record.value == b"send_nowait":
-        producer.send_nowait("mistyped", b"v")
+        producer.send_nowait(record.topic + ".out", bytes(20_000))
     elif record.value == b"send_many":
         await producer.send_many(record.topic, [42])
     else:
@@ -110,18 +110,16 @@ def wait_for_page(port: int, path: str, text: str, status: int = 200) -> None:
         time.sleep(0.05)
 
 
-def test_a_failed_delivery_fails_the_handler_call(flyq, worker, topic):
+def test_refused_output_makes_a_dead_letter(flyq, worker, topic):
     out = f"{topic}.out"
-    flyq("admin", "topics", "create", out, "-p", 1)
+    flyq("admin", "topics", "create", out, "-p", 1, "-c", "validators=record-size:10000")
     flyq("produce", topic, "-k", "k", "send", "send_nowait", "send_many", "good")
-    process = worker("jobs:misroute", "--attempts=1", f"--dead-letter-topic={out}")
+    process = worker("jobs:send_invalid", "--attempts=1", f"--dead-letter-topic={out}")
 
     def stored():
         return flyq("consume", out, "-o", "start", "-e").out.split()
 
-    # The output of the key's last record may precede a refusal too, and is then repeated.
-    block_until(lambda: stored()[-2:] == [b"send_many", b"done"])
-    assert [value for value in stored() if value != b"done"] == [b"send", b"send_nowait", b"send_many"]
+    block_until(lambda: sorted(stored()) == [b"done", b"send", b"send_many", b"send_nowait"])
     assert stop(process)[0] == 0
 
 

@@ -418,7 +418,7 @@ async def test_default_arguments_lose_nothing_to_a_restart_a_rebalance_and_refus
         admin, node, loaded = site.client.admin, site.cluster.nodes[1], site.records[:200]
         later = [*site.records[200:300], (b"key-0", bytes(20_000)), *site.records[300:400]]
         await admin.create_topics({topic: {"num_partitions": ways.PARTITIONS} for topic in ("in", "out")})
-        await admin.alter_configs("out", {"max.message.bytes": 10_000})
+        await admin.alter_configs("out", {"validators": "record-size:10000"})
         if way != "queue":
             await admin.alter_group("g", {"heartbeat.interval.ms": "200ms"})
         (tmp_path / "input").write_bytes(b"".join(b"%s %s\n" % record for record in loaded))
@@ -441,7 +441,7 @@ async def test_default_arguments_lose_nothing_to_a_restart_a_rebalance_and_refus
             assert [await first.wait(), await second.wait()] == [1, 1]
             assert (tmp_path / "errors").read_text().count("flyq.model.errors.DeliveryFailed") >= 2
 
-            await admin.alter_configs("out", {"max.message.bytes": 100_000})
+            await admin.alter_configs("out", {"validators": "record-size:100000"})
             await start(way)
             await until(lambda: has_committed(len(loaded) + len(later)), seconds=60)
         finally:

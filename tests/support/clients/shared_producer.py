@@ -18,7 +18,7 @@ OTHER_WORK_SECONDS = 0.02
 
 
 def send(producer, key, value):
-    return producer.send("small" if int(value[:6]) % 23 == 0 else "out", value, key=key)
+    return producer.send_nowait("small" if int(value[:6]) % 23 == 0 else "out", value, key=key)
 
 
 def confirm(producer, delivery, key, value):
