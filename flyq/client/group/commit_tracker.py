@@ -57,10 +57,6 @@ class CommitTracker:
             done = self._pop_oldest()
             self.committable, self.leader_epoch = done + 1, self._finished.pop(done)
 
-    def has_finished(self, offset: int) -> bool:
-        """Whether a record that was added has finished."""
-        return not self._order or offset < self._order[0] or offset in self._finished
-
     def finished_all(self, records: list[ConsumerRecord]) -> None:
         """Like `finished`, for one or more records in log order."""
         order, earlier = self._order, len(records) - 1
