@@ -11,7 +11,7 @@ from flyq.client.error_causes import members_of, with_causes
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.control import Fail, RetryAfter
 from flyq.client.retry import Retry
-from flyq.model.errors import UndecodableRecord
+from flyq.model.errors import RegistryUnavailable, UndecodableRecord
 
 _MAX_CAUSE_DEPTH = 10
 """Causes can form a cycle."""
@@ -33,6 +33,8 @@ def classify(error: BaseException, call: Call, retry: Retry) -> Verdict:
     if not (isinstance(error, UndecodableRecord) and error.record is call.record):
         members = members_of(error)
         is_retriable, delay = _next_attempt(members, [error, *members], call, retry)
+        if is_caused_by(error, (RegistryUnavailable,)):  # a blocking send lacks its schema's id
+            return Verdict(is_retriable, delay, is_decoder_outage=True, is_declared_outage=True)
         return Verdict(is_retriable, delay, is_declared_outage=is_caused_by(error, retry.outage_on))
     if unavailable_schema(error) is not None:  # FlyQ's own codec is certain of it, so no attempt is used
         return Verdict(call.number < call.limit, error.retry_after, is_decoder_outage=True, is_declared_outage=True)

@@ -10,6 +10,7 @@ import pytest
 import flyq
 from flyq import codecs, errors
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.schemas import http_registry
 from flyq.protocol.apis import DESCRIBE_SCHEMAS
 from tests.support.waiting import until
 
@@ -205,3 +206,25 @@ async def test_an_earlier_broker_without_the_extra_is_an_outage(client, topic, m
     async with client.producer(value_serializer=codecs.schema(Order)) as producer:
         await producer.send_and_wait(topic, Order(1))
     assert not failures and await ids(client, topic) == [1]
+
+
+def test_a_plain_handler_uses_no_attempt_for_the_registry(broker, topic, relay, monkeypatch):
+    monkeypatch.setattr(http_registry, "_TIMEOUT_SECONDS", 0.5)
+    relay.answer, calls = (503, b""), []
+
+    def handle(record, producer):
+        calls.append(record)
+        if len(calls) == 2:
+            relay.answer = None
+        producer.send(f"{topic}.out", Order(1))
+        raise flyq.Fail("sent")
+
+    with flyq.sync.connect(broker.bootstrap_servers) as client:
+        with client.producer() as plain:
+            plain.send(topic, b"1")
+        with (
+            client.producer(value_serializer=codecs.schema(Order, registry=relay.url)) as producer,
+            client.consumer(topic, group_id=topic) as consumer,
+            pytest.raises(errors.HandlerFailed, match="sent"),
+        ):
+            consumer.run(handle, producer=producer, retry=flyq.Retry(1, "10ms"))
