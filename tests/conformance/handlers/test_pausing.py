@@ -26,7 +26,7 @@ OPTIONS = {"retry": flyq.Retry(2, "1ms"), "dead_letter_topic": "dead"}
 async def client(flyq_broker, monkeypatch, both_runners):
     wait_for_slow_responses(monkeypatch)
     async with flyq.connect(flyq_broker.bootstrap_servers) as client, asyncio.timeout(HANG_SECONDS):
-        await client.admin.create_topics({"in": {"num_partitions": 2}, "dead": {}})
+        await client.admin.create_topics({"in": {"num_partitions": 2}, "dead": {}, "other": {}})
         await fill(client, FIRST, COUNT)
         yield client
     assert not client.events.counts["dead_letter"]
@@ -172,7 +172,7 @@ async def test_a_paused_partition_is_given_up(client, end, fails):
         paused.set()
         await until(lambda: 0 in finished)
         if end == "revoke":
-            await consumer.subscribe("dead")
+            await consumer.subscribe("other")
             await until(lambda: FIRST not in consumer.assignment)
     assert await committed(client, FIRST) == (50 if fails else max(finished) + 1)
     assert fails or sorted(finished) == list(range(len(finished)))
