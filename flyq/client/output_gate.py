@@ -15,7 +15,7 @@ from flyq.client.callback_thread import wait_for_callbacks
 from flyq.client.producer.failures import Failure, delivery_failed, raise_failures
 from flyq.client.producer.registry import OpenProducer, process_producers
 from flyq.host.clock import boot_time
-from flyq.model.errors import DeliveryTimeout, FlyqError
+from flyq.model.errors import DeliveryFailed, DeliveryTimeout, FlyqError
 
 _READ_SECONDS = 10.0
 """How long a commit waits for a failure to be read, while that is still possible."""
@@ -31,6 +31,7 @@ _REMEDY = (
 NOT_COMMITTED = "; the records since the last commit are not committed, and will be delivered again" + _REMEDY
 NOT_ACCEPTED = "; the jobs that finished meanwhile are not accepted, and will be delivered again" + _REMEDY
 NOT_FINISHED = "; the records in progress are not finished, and will be delivered again" + _REMEDY
+_NOT_RESUMED = "progress is not stored, because a producer has raised DeliveryFailed, and reading has not continued"
 _BLOCKED = (
     "progress is not stored, because an asyncio producer of this process has undelivered records, and its event loop "
     "is blocked or stopped; flush that producer first, and do not call flyq.sync in a coroutine"
@@ -42,6 +43,7 @@ class OutputGate:
 
     Attributes:
         on_refusal: Called when `check` has found an unread failure.
+        reader: Returns the task or thread whose loop reads the records, or None.
         refused: The failures that the latest `check` has found.
         has_raised: Whether `raise_if_refused` has raised.
         is_closing: Whether the reader is closing, which leaves little time for a failure to be read.
@@ -52,6 +54,8 @@ class OutputGate:
         self._consequence = consequence
         self.failures = self._producers.new_log()
         self.on_refusal: Callable[[], None] = lambda: None
+        self.reader: Callable[[], object] = lambda: None
+        self._read_count = self._producers.read_count
         self.has_raised = False
         self.is_closing = False
         self.refused: list[Failure] = []
@@ -73,10 +77,18 @@ class OutputGate:
             await wait_for_callbacks(lambda: any(failure.unread for failure in failures))
             failures = [failure for failure in failures if failure.unread]
         self.refused = failures
-        if not failures:
+        if not failures and not self._is_reader_interrupted():
             return None
         self.on_refusal()
-        return delivery_failed(failures, self._consequence)
+        return delivery_failed(failures, self._consequence) if failures else DeliveryFailed(_NOT_RESUMED)
+
+    def note_reader_continues(self) -> None:
+        """Note that the application has caught the errors that have read failures so far."""
+        self._read_count = self._producers.read_count
+
+    def _is_reader_interrupted(self) -> bool:
+        """Whether the reader has got such an error, which may be ending its loop."""
+        return (reader := self.reader()) is not None and self._producers.has_read_since(reader, self._read_count)
 
     async def _flush_producers(self) -> bool:
         """Return whether every earlier send has its outcome."""

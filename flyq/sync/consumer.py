@@ -22,6 +22,7 @@ from flyq.client.coroutines import run_blocking
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering
+from flyq.client.producer.callers import current_caller
 from flyq.client.producer.producer import NOT_TRANSACTIONAL
 from flyq.client.records import (
     AnyRecord,
@@ -289,6 +290,7 @@ class Consumer(Generic[K, V]):
     ) -> list[T]:
         """Run a read, and return the list from which to take its result. `records_of` lists the records to rewind."""
         self._prepare_read()
+        self._inner._blocking_reader = current_caller()
         self._latest_read = call = self._connection.call(what, read, partial(_rewind, self._inner, records_of))
         call.run()
         return call.result

@@ -36,6 +36,7 @@ from flyq.client.consumer.shortcut import with_shortcut
 from flyq.client.decoder_outages import MIN_RETRY_SECONDS, unavailable_schema
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering
+from flyq.client.producer.callers import Caller
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.transaction import OffsetSource
 from flyq.client.records import (
@@ -134,6 +135,8 @@ class Consumer(Generic[K, V]):
         self._min_timestamp: int | None = None
         """If set, batches that hold only older records need not be decoded."""
         self._closed = False
+        self._blocking_reader: Caller | None = None
+        """The thread or task for which `flyq.sync` has last asked for records."""
         self._loop = asyncio.get_running_loop()
 
     # -- lifecycle ----------------------------------------------------------------------------------------

@@ -209,6 +209,7 @@ class TransactionOffsets:
 
     async def prepare(self, offsets: ChosenOffsets | None, *, sends: int) -> OffsetCommit:
         session, assignments = self._session, self._session.assignments
+        session.gate.note_reader_continues()
         if (error := await session.gate.check()) is not None:
             session.gate.raise_if_refused()
             raise error

@@ -127,5 +127,11 @@ def closing_producers(flushes: Iterable[FinalFlush]) -> Iterator[None]:
         for flush in flushes:
             flush.is_interrupted = True
         raise
-    with failing_exit_if_uncaught():
-        raise_failures([each for flush in flushes if not flush.is_interrupted for each in flush.failures.unraised])
+    sources = [flush.failures for flush in flushes if not flush.is_interrupted]
+    failures = [failure for source in sources for failure in source.unraised]
+    try:
+        with failing_exit_if_uncaught():
+            raise_failures(failures)
+    finally:
+        for source in sources if failures else ():
+            source.read_own(failures)

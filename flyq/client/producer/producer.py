@@ -371,7 +371,8 @@ class Producer(Generic[K, V]):
                 set, delivery continues until each record has an outcome.
 
         Raises:
-            DeliveryFailed: Records have failed, and their errors were neither read nor raised before.
+            DeliveryFailed: Records have failed, and their errors were neither read nor raised before. This reads
+                as `flush` does.
         """
         with closing_producers([self._writer.final_flush]):
             await self._writer.aclose(to_ms(timeout_ms))

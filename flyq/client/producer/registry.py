@@ -10,7 +10,7 @@ import os
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.failed_records import FailedRecords
@@ -46,6 +46,9 @@ class ProducerRegistry:
         """The latest producers, open or not, that may have failures which no call has raised."""
         self._logs: WeakSet[FailureLog] = WeakSet()
         self._lock = threading.RLock()
+        self.read_count = 0
+        """The number of calls that have read failures by raising them."""
+        self._latest_reads: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
 
     def new_log(self) -> FailureLog:
         """Return a log that gets the failures of all producers from now on."""
@@ -61,6 +64,14 @@ class ProducerRegistry:
                 self._failed = dict.fromkeys([*earlier[-_MAX_FAILED_PRODUCERS:], source])
             for log in self._logs:
                 log.add(failure)
+
+    def note_read(self, task_or_thread: object) -> None:
+        with self._lock:
+            self.read_count += 1
+            self._latest_reads[task_or_thread] = self.read_count
+
+    def has_read_since(self, task_or_thread: object, read_count: int) -> bool:
+        return self._latest_reads.get(task_or_thread, 0) > read_count
 
     def remove_abandoned(self) -> None:
         """Count the records of the producers whose event loops are closed as failed."""

@@ -89,7 +89,7 @@ class Sender:
         every loop iteration."""
         self.on_failure: Callable[[FlyqError, str], None] | None = None
         """Called with the error and the topic when records fail, whether or not anyone waits for their delivery."""
-        self.failures = FailedRecords(process_producers().add_failure if settings.reports_failures else None)
+        self.failures = FailedRecords(process_producers() if settings.reports_failures else None)
         self._transactional_id = settings.transactional_id
         self._busy = False
         self._cluster = cluster

@@ -11,7 +11,15 @@ from queue import SimpleQueue
 import pytest
 
 import flyq
-from flyq.errors import DeliveryFailed, FlyqError, InvalidRecord, NotAuthorized, RecordTooLarge, UsageError
+from flyq.errors import (
+    ClientClosed,
+    DeliveryFailed,
+    FlyqError,
+    InvalidRecord,
+    NotAuthorized,
+    RecordTooLarge,
+    UsageError,
+)
 from flyq.protocol import apis
 from tests.support.clients.fake_broker import FakeBroker
 from tests.support.waiting import until
@@ -155,6 +163,20 @@ async def test_closing_raises_what_no_flush_has_raised(fake, producer, call, cou
     await refuse_writes(fake, producer, call)
     await call(send, producer)
     assert [await failures(call(close, producer)) for _ in range(2)] == [count, 0]
+
+
+@ASYNC_ONLY
+async def test_closing_delivers_the_sends_of_tasks_that_have_not_started(producer):
+    sends = [asyncio.create_task(producer.send("t", b"v")) for _ in range(10)]
+    await producer.aclose()
+    assert [(await send).result().offset for send in sends] == list(range(10))
+
+
+@ASYNC_ONLY
+async def test_closing_raises_for_the_tasks_whose_sends_wait_for_space(producer):
+    sends = [asyncio.create_task(producer.send("t", bytes(200_000))) for _ in range(10)]
+    lost = await failures(producer.aclose())
+    assert 0 < lost == sum(isinstance(send.exception(), ClientClosed) for send in sends)
 
 
 @pytest.mark.parametrize("options", [{"raise_errors": False}])

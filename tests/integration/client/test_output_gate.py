@@ -83,14 +83,19 @@ async def swallow_flush(client, producer, record):
 async def closed_producer(client, _, record):
     with suppress(DeliveryFailed):
         async with client.producer() as producer:
-            await send(client, producer, record)
+            await in_a_task(client, producer, record)
+
+
+async def ignored_flush(client, producer, record):
+    await send(client, producer, record)
+    await asyncio.wait([asyncio.create_task(producer.flush())])
 
 
 async def in_a_task(client, producer, record):
     await asyncio.create_task(send(client, producer, record))
 
 
-HIDING = pytest.mark.parametrize("copy", [send, swallow_flush, closed_producer, in_a_task])
+HIDING = pytest.mark.parametrize("copy", [send, swallow_flush, closed_producer, ignored_flush, in_a_task])
 
 
 async def test_a_loop_that_catches_the_flush_of_its_own_record_continues(client, name):
@@ -100,6 +105,62 @@ async def test_a_loop_that_catches_the_flush_of_its_own_record_continues(client,
             await send(client, producer, await consumer.getone())
             with suppress(DeliveryFailed):
                 await producer.flush()
+    assert await committed(client, name) == RECORDS
+
+
+async def single_records(consumer):
+    while True:
+        yield await consumer.getone()
+
+
+async def lists(consumer):
+    async for batch in consumer.batches(max_records=2):
+        for record in batch.records:
+            yield record
+
+
+@pytest.mark.parametrize("read", [aiter, single_records, lists])
+@pytest.mark.parametrize("call", ["flush", "aclose"])
+@pytest.mark.parametrize("commits_meanwhile", [False, True])
+async def test_an_uncaught_error_that_reads_a_failure_commits_nothing(client, name, read, call, commits_meanwhile):
+    producer = client.producer(linger_ms=60_000)
+    with pytest.raises(DeliveryFailed, match="RejectedByValidator"):
+        async with consumer_of(client, name, auto_commit_interval_ms=200 if commits_meanwhile else 60_000) as consumer:
+            async for record in read(consumer):
+                await send(client, producer, record)
+                if record.offset == RECORDS - 1:
+                    try:
+                        await getattr(producer, call)()
+                    finally:
+                        await until(lambda: not commits_meanwhile or client.events.counts["commit_failed"])
+    assert await committed(client, name) <= REFUSED
+
+
+async def test_an_uncaught_error_of_a_blocking_flush_commits_nothing(broker, client, name):
+    with (
+        pytest.raises(DeliveryFailed),
+        flyq.sync.connect(broker.bootstrap_servers) as blocking,
+        blocking.consumer(name, group_id=name) as consumer,
+        blocking.producer() as producer,
+    ):
+        for record in consumer:
+            producer.send("out", record.value, key=record.key)
+            if record.offset == RECORDS - 1:
+                producer.flush()
+    assert await committed(client, name) <= REFUSED
+
+
+async def test_a_request_that_catches_the_error_of_closing_stops_no_consumer(client, name):
+    async def request():
+        with pytest.raises(DeliveryFailed):
+            async with client.producer() as producer:
+                await producer.send("out", b"no key")
+
+    async with consumer_of(client, name) as consumer:
+        for _ in range(RECORDS):
+            await consumer.getone()
+        await asyncio.create_task(request())
+        await consumer.commit()
     assert await committed(client, name) == RECORDS
 
 
