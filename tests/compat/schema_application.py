@@ -1,4 +1,4 @@
-"""Writes and checks records with schemas of each format: `schema_application write|check ADDRESS`."""
+"""Writes and checks records with schemas of each format: `schema_application write|check ADDRESS [AVRO_SCHEMA]`."""
 
 import sys
 from dataclasses import dataclass, field
@@ -32,7 +32,9 @@ TOPICS = {
 }
 
 
-def main(action: str, address: str) -> None:
+def main(action: str, address: str, avro_schema: str | None = None) -> None:
+    if avro_schema is not None:
+        TOPICS["avro"] = flyq.codecs.schema(Order, definition=avro_schema, format="avro"), ORDERS
     with flyq.sync.connect(address) as client:
         for topic, (codec, values) in TOPICS.items():
             if action == "write":

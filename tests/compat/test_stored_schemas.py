@@ -48,8 +48,13 @@ async def test_schemas_and_their_records_survive_a_crash_and_a_restore(release, 
         await node.kill()
         await start(CURRENT, node)
         assert await state(registry) == expected
-        assert await CURRENT.run("schema_application", "write", node.address) == "4\n"
+        assert await CURRENT.run("schema_application", "check", node.address) == "2\n"
+        # The changelog's steps for a dataclass with a datetime: keep the subject's schema, or replace it.
+        kept = (await registry.get("/subjects/avro-value/versions/1"))["schema"]
+        assert await CURRENT.run("schema_application", "write", node.address, kept) == "4\n"
         assert await release.run("schema_application", "check", node.address) == "4\n"
+        await registry.ok("PUT", "/config/avro-value", {"compatibility": "NONE"})
+        assert await CURRENT.run("schema_application", "write", node.address) == "6\n"
         assert await registry.register("next", record("next")) > highest
 
     async with deploy(CURRENT, tmp_path / "new", "standalone") as cluster:
