@@ -174,11 +174,11 @@ class Writer:
         # If this task was cancelled while its previous `send` yielded, raise that before enqueuing another record.
         if self._yield.deferred:
             await self._yield.deliver_cancellation()
-        was_open = not self._closing
         try:
             delivery = await self._enqueue(record, self._raises_refusals)
         except ClientClosed as error:
-            if was_open and self._raises_refusals and self.is_task_of_send():  # nothing may retrieve the exception
+            # Nothing may retrieve a task's exception, so closing raises it too.
+            if self._raises_refusals and not self.has_ended and self.is_task_of_send():
                 self.sender.report_failed([Batch.failed(record[0], 1, error)])
             raise
         except PREDICTED_ERRORS as error:
@@ -579,6 +579,7 @@ class Writer:
         check_loop(self._loop)
         self.final_flush.limit(timeout_ms)
         if self._close_task is None:
+            self._refuse_sends()
             self._close_task = self._cluster.own(start_closing(self._close(), "flyq-close-producer"))
         await wait_until_closed(self._close_task, cluster=self._cluster)
 
@@ -600,7 +601,6 @@ class Writer:
         self.sender.stop(error)
 
     async def _close(self) -> None:
-        self._refuse_sends()  # only now, so that the sends in tasks that were created earlier have begun
         try:
             await self.flush(await self.final_flush.run(self.flush))
         except DeliveryTimeout:
@@ -617,7 +617,7 @@ class Writer:
     @property
     def is_closed(self) -> bool:
         """Whether the producer is closing or closed."""
-        return self._closing or self._close_task is not None
+        return self._closing
 
     @property
     def has_ended(self) -> bool:

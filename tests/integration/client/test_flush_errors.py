@@ -166,10 +166,10 @@ async def test_closing_raises_what_no_flush_has_raised(fake, producer, call, cou
 
 
 @ASYNC_ONLY
-async def test_closing_delivers_the_sends_of_tasks_that_have_not_started(producer):
+async def test_closing_raises_for_the_sends_of_tasks_that_have_not_started(producer):
     sends = [asyncio.create_task(producer.send("t", b"v")) for _ in range(10)]
-    await producer.aclose()
-    assert [(await send).result().offset for send in sends] == list(range(10))
+    assert await failures(producer.aclose()) == 10
+    assert all(isinstance(send.exception(), ClientClosed) for send in sends)
 
 
 @ASYNC_ONLY
