@@ -114,7 +114,7 @@ class TrackedSends:
                 call.sender = None
 
     def claim_failures(self) -> None:
-        """Count the failures of the handler's sends so far as read, so that they stop nobody else."""
+        """Count the failures of the handler's sends so far as read, so that they block no other commit."""
         self._adopt_ended_tasks()
         for result in self._results.copy():
             if type(result) is not _SharedSend and isinstance(_peek(result), FlyqError):

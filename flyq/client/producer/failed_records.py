@@ -1,7 +1,7 @@
 """One producer's failed records, and which of them a flush raises.
 
-A flush raises every unread failure, whoever sent the record. Outside handlers, that reads the records which the calling
-task, or the main thread, has sent itself. Closing raises the failures that no call has raised, and reads likewise.
+A flush raises every unread failure of any sender. Outside handlers, the failures of the records that the calling task,
+or the main thread, has sent then count as read. Closing does the same for the failures that no call has raised.
 """
 
 from __future__ import annotations

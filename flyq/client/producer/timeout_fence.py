@@ -79,7 +79,7 @@ class TimeoutFence:
             return was_holding
 
     def enforce_soon(self) -> None:
-        """Have the loop fail the fenced records, and lower the fence if nobody holds it.
+        """Have the loop fail the fenced records, and remove the fence if it is no longer held.
 
         That never happens inside a call of the producer, so a sender that retries at once cannot block the loop.
         """

@@ -177,7 +177,7 @@ class SchemaWriter:
     def _forget(self, task: asyncio.Task[bytes]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
-            task.exception()  # nobody may be waiting for it
+            task.exception()  # marks it as retrieved, in case no request awaits it
 
     async def _change_in_turn(self, request: Request, body: bytes, deadline: float) -> bytes:
         follower = self._follower
