@@ -104,7 +104,7 @@ def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], al
     except (ValueError, msgspec.DecodeError) as error:
         reason = non_finite if _contains_non_finite(value) else "check its aliases and secrets"
         raise ValueError(f"the value could not be decoded again: {reason}") from error
-    if _is_unchanged(value, decoded):
+    if is_unchanged(value, decoded):
         return
     for path, part in _differences(value, decoded, ("value",)):
         if _is_masked(part) or any(map(_is_masked, path)):
@@ -124,7 +124,7 @@ def _is_masked(part: Any) -> bool:
     return any(map(_is_masked, part if isinstance(part, set | frozenset) else (parts_of(part) or {}).values()))
 
 
-def _is_unchanged(value: Any, decoded: Any) -> bool:
+def is_unchanged(value: Any, decoded: Any) -> bool:
     """A fast test that is true only if `_differences` would find none.
 
     It does not use a model's `==`, which may ignore fields, or compare encodings, in which a UUID equals its text.
@@ -148,7 +148,7 @@ def _is_unchanged(value: Any, decoded: Any) -> bool:
         value, decoded = list(parts.values()), list(decoded_parts.values())
     if _LEAVES.issuperset(map(type, value)):
         return bool(value == decoded)
-    return len(value) == len(decoded) and all(map(_is_unchanged, value, decoded))
+    return len(value) == len(decoded) and all(map(is_unchanged, value, decoded))
 
 
 def _differences(value: Any, decoded: Any, path: tuple[Any, ...]) -> Iterator[tuple[tuple[Any, ...], Any]]:

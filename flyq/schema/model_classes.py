@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -56,17 +56,24 @@ class_names: Callable[[type], tuple[str, ...]] = lru_cache(maxsize=1024)(_class_
 has_name: Callable[[type, tuple[str, ...]], bool] = lru_cache(maxsize=4096)(_has_name)
 
 
-def core_nodes(schema: Any) -> Iterator[Mapping[str, Any]]:
-    """Yield the parts of a pydantic core schema."""
-    if isinstance(schema, Mapping):
-        if isinstance(schema.get("type"), str):
-            yield schema
-        for key, part in schema.items():
-            if key != "default" or "type" not in schema:
-                yield from core_nodes(part)
-    elif isinstance(schema, list | tuple):
-        for part in schema:
-            yield from core_nodes(part)
+def core_nodes(schema: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
+    """Yield a pydantic core schema and its parts."""
+    yield schema
+    for child in core_children(schema):
+        yield from core_nodes(child)
+
+
+def core_children(schema: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
+    """Yield the direct parts of a core schema. A default and the metadata hold an application's data instead."""
+    return _outermost_nodes([part for key, part in schema.items() if key not in ("default", "metadata")])
+
+
+def _outermost_nodes(parts: Iterable[Any]) -> Iterator[Mapping[str, Any]]:
+    for part in parts:
+        if isinstance(part, Mapping) and isinstance(part.get("type"), str):
+            yield part
+        elif isinstance(part, Mapping | list | tuple):
+            yield from _outermost_nodes(part.values() if isinstance(part, Mapping) else part)
 
 
 def msgspec_nodes(model: Any) -> Iterator[Any]:

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 from msgspec import inspect
 
 from flyq.schema.model_classes import class_names, classes_of, core_nodes, is_pydantic_class, msgspec_nodes
+from flyq.schema.model_unions import Member
 from flyq.schema.values import name_key
 
 
@@ -19,11 +20,13 @@ class ModelHints(NamedTuple):
         rivals: The `name_key` of each class that shares a union with another.
         integers: The fields that take a time as its number.
         tags: For each field whose classes differ by a constant field, the name of that.
+        members: For each field that holds only classes, these.
     """
 
     rivals: frozenset[str] = frozenset()
     integers: frozenset[str] = frozenset()
     tags: Mapping[str, str] = {}
+    members: Mapping[str, list[Member]] = {}
 
 
 def hints_for(model: Any, rivals: Collection[type]) -> ModelHints:

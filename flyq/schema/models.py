@@ -19,6 +19,7 @@ from flyq.schema import json_text, unions
 from flyq.schema.definition import SchemaType
 from flyq.schema.model_classes import core_nodes, has_name, is_pydantic_class, rival_classes
 from flyq.schema.model_hints import hints_for
+from flyq.schema.model_unions import ModelUnions
 from flyq.schema.values import Form, Mismatch
 
 Decode = Callable[[bytes], Any]
@@ -97,6 +98,10 @@ class Models(Plain):
         return set() if self._adapter is None else {node["type"] for node in core_nodes(self._adapter.core_schema)}
 
     @cached_property
+    def _unions(self) -> ModelUnions:
+        return ModelUnions({"type": "any"} if self._adapter is None else self._adapter.core_schema)
+
+    @cached_property
     def _rivals(self) -> dict[type, Callable[[Any], Any]]:
         if "union" not in self._core_types:
             return {}
@@ -109,7 +114,10 @@ class Models(Plain):
             return self._from_exact_json if "decimal" in self._core_types else self._from_json
         if kind is SchemaType.PROTOBUF:
             return self._protobuf_decoder(payloads)
-        reading, reader = payloads.reading(Form.MODEL, hints_for(self.model, self._rivals)), _reader(payloads, own)
+        hints, reader = hints_for(self.model, self._rivals), _reader(payloads, own)
+        if reader is None:  # otherwise, the model does not get the writer's fields
+            hints = hints._replace(members=self._unions.members_by_field())
+        reading = payloads.reading(Form.MODEL, hints)
         decode, validate = payloads.decoder(reading, reader), self._validate
         if reading.has_names:
             fields = reading.fields_with_names() | (set() if reader is None else reader.types.renamed_fields())
@@ -148,7 +156,7 @@ class Models(Plain):
 
     def encoder(self, kind: SchemaType, payloads: Any) -> Encode:
         decode = self.decoder(kind, payloads, None)
-        is_ambiguous = "union" in self._core_types
+        is_ambiguous = self._unions.has_unclear
         encode: Encode
         if kind is SchemaType.JSON:
             encode = partial(_validated, payloads, self._to_json)
@@ -156,14 +164,16 @@ class Models(Plain):
             if own_messages := self._own_messages(payloads):
                 payloads = payloads.of_message(own_messages[0])
             encode = self._data_encoder(lambda value, data: payloads.encode(data), decode, (bytes, bytearray))
+            is_ambiguous = "union" in self._core_types  # the message has defaults for the fields that a value lacks
         else:
-            write, has_choices = payloads.encoder(Form.MODEL), unions.has_choices(payloads.types)
-            is_ambiguous |= has_choices
+            write, choices = payloads.encoder(Form.MODEL), payloads.choices()
+            name_parts = partial(unions.name_parts, choices.fields()) if choices else None
             encode = self._data_encoder(
-                lambda value, data: write(unions.name_parts(value, data) if has_choices else data),
+                lambda value, data: write(data if name_parts is None else name_parts(value, data)),
                 decode,
                 _AVRO_CLASSES,
             )
+            is_ambiguous |= not choices.are(self._unions.clear())
         return self._reading_back(encode, decode) if is_ambiguous else encode
 
     def _data_encoder(self, write: Callable[[Any, Any], bytes], decode: Decode, kept: tuple[type, ...]) -> Encode:

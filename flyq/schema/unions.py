@@ -5,42 +5,41 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from datetime import date
 from enum import Enum
-from typing import TYPE_CHECKING, Any
+from itertools import repeat
+from typing import Any
 
-from flyq.records.codec_checks import parts_of
+from flyq.records.codec_checks import is_unchanged, parts_of
 from flyq.schema.model_classes import attributes, class_names, has_name
 from flyq.schema.values import Mismatch, NamedDict, NamedText, named_dict, within
-
-if TYPE_CHECKING:
-    from flyq.schema.payloads.avro_types import AvroTypes
 
 _CONTAINERS = (dict, list, tuple, set, frozenset)
 
 
-def has_choices(types: AvroTypes) -> bool:
-    """Whether a union has several branches besides null."""
-    return any(sum(branch != "null" for branch in schema.get("branches", ())) > 1 for schema in types.walk())
+def name_parts(visited: set[str], value: Any, data: Any) -> Any:
+    """Return `data`, the plain form of `value`, in which records, maps and symbols have the names of their classes.
 
-
-def name_parts(value: Any, data: Any) -> Any:
-    """Return `data`, the plain form of `value`, in which records, maps and symbols have the names of their classes."""
-    if type(data) is type(value) and type(data) not in _CONTAINERS:
+    Of a model's fields, only those in `visited` are changed.
+    """
+    kind = type(value)
+    if type(data) is kind and kind not in _CONTAINERS:
         return data
-    if getattr(type(value), "__pydantic_root_model__", False):
-        return name_parts(value.root, data)
+    if (fields := attributes(kind)) is not None and _is_root(kind, fields):
+        return name_parts(visited, value.root, data)
+    if isinstance(data, dict) and fields is not None:
+        named = named_dict(data, class_names(kind))
+        for name in visited.intersection(data):
+            named[name] = name_parts(visited, getattr(value, fields.get(name, ""), None), data[name])
+        return named
     if isinstance(data, list | tuple):
         items = _same_length(value if isinstance(value, list | tuple) else (), data)
-        return list(map(name_parts, items, data))
+        return list(map(name_parts, repeat(visited), items, data))
     if isinstance(data, str) and isinstance(value, Enum):
         text = NamedText(data)
-        text.names = class_names(type(value))
+        text.names = class_names(kind)
         return text
-    if isinstance(data, dict) and (fields := attributes(type(value))) is not None:
-        parts = {name: name_parts(getattr(value, fields.get(name, ""), None), part) for name, part in data.items()}
-        return named_dict(parts, class_names(type(value)))
     if isinstance(data, dict) and isinstance(value, Mapping):
-        parts = dict(zip(data, map(name_parts, _same_length(value.values(), data), data.values()), strict=True))
-        return named_dict(parts, ("map",))
+        items = map(name_parts, repeat(visited), _same_length(value.values(), data), data.values())
+        return named_dict(zip(data, items, strict=True), ("map",))
     return data
 
 
@@ -113,6 +112,8 @@ def check_classes(value: Any, decoded: Any, has_untyped_fields: bool, path: str 
 
     With `has_untyped_fields`, an object may become its JSON form, as it does in a field of the type `Any`.
     """
+    if is_unchanged(value, decoded):
+        return
     if _is_other_type(value, decoded, has_untyped_fields):
         raise ValueError(
             f"{path} is {type(value).__name__}, but would be read as {type(decoded).__name__}; "

@@ -112,7 +112,7 @@ def assert_same_verdicts(pairs: list[tuple[Any, codecs.Codec[Any]]], field: Any)
         fast = verdict(codec, value)
         with (
             patch.object(codecs, "has_non_finite", visit_every_part),
-            patch.object(codec_checks, "_is_unchanged", lambda value, decoded: False),
+            patch.object(codec_checks, "is_unchanged", lambda value, decoded: False),
         ):
             assert fast == verdict(codec, value), value
 
@@ -145,7 +145,7 @@ def test_a_field_without_a_value_is_left_to_the_traversal() -> None:
     for model, codec in make_codecs(list[Any]):
         partial = model.model_construct()
         assert not codec_checks.has_non_finite(partial)
-        assert not codec_checks._is_unchanged(partial, codec.decode(codec.encode(model(field=[]))))
+        assert not codec_checks.is_unchanged(partial, codec.decode(codec.encode(model(field=[]))))
 
 
 def test_an_ordinary_model_is_not_traversed() -> None:

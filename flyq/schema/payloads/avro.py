@@ -11,6 +11,7 @@ from fastavro import schemaless_reader, schemaless_writer
 
 from flyq.schema.model_hints import ModelHints
 from flyq.schema.payloads.avro_checks import Checks
+from flyq.schema.payloads.avro_choices import Choices
 from flyq.schema.payloads.avro_limits import AvroLimits
 from flyq.schema.payloads.avro_reading import HOLDER_FIELD, Reading, needs_holder, prepared
 from flyq.schema.payloads.avro_types import AvroTypes
@@ -38,6 +39,9 @@ class AvroPayloads(Payloads):
     def encode(self, value: Any) -> bytes:
         """In a union, a pair is a branch's name and its value."""
         return self.encoder(Form.PYTHON)(value)
+
+    def choices(self) -> Choices:
+        return Choices(self.types)
 
     def reading(self, form: Form, hints: ModelHints | None = None) -> Reading:
         return Reading(self.types, form, hints)

@@ -17,10 +17,11 @@ from flyq.schema.payloads.avro_defaults import default_data
 from flyq.schema.payloads.avro_logical import TEXT_CLASSES, Logical, logical_type
 from flyq.schema.payloads.avro_types import RECORDS, AvroTypes, branch_name
 from flyq.schema.payloads.avro_unions import Check, Union
-from flyq.schema.values import BAD_VALUE, Form, Mismatch, expected, from_base64, to_float, within
+from flyq.schema.values import BAD_VALUE, Form, Mismatch, NamedDict, expected, from_base64, to_float, within
 
 _WRITTEN_AS_THEY_ARE = {"boolean": bool, "int": int, "long": int, "double": float, "string": str, "enum": str}
 """fastavro writes such a value unchanged, or raises an error."""
+_DICTS = (dict, NamedDict)
 _NULL = ("null", None)
 
 
@@ -83,7 +84,7 @@ class Checks:
         count, default = len(declared), cache(lambda name: default_data(declared[name], self._types))
 
         def check(value: Any) -> Any:
-            if type(value) is not dict or len(value) != count:
+            if type(value) not in _DICTS or len(value) != count:
                 return check_unusual(value)
             data = value
             try:

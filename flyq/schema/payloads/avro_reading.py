@@ -9,6 +9,7 @@ from typing import Any
 
 from fastavro.read import LOGICAL_READERS
 
+from flyq.schema.model_classes import has_name
 from flyq.schema.model_hints import ModelHints
 from flyq.schema.payloads.avro_checks import Checks
 from flyq.schema.payloads.avro_logical import Counted, logical_type
@@ -81,7 +82,8 @@ class Reading:
             copy["fields"] = [
                 {"name": each["name"], "type": self._build(each["type"], each["name"])} for each in schema["fields"]
             ]
-            if self._hints.rivals.intersection(map(name_key, all_names(schema))) and not self._has_tag(schema, field):
+            is_rival = not self._hints.rivals.isdisjoint(map(name_key, all_names(schema)))
+            if is_rival and not self._has_tag(schema, field) and schema["name"] not in self._evident:
                 copy |= self._naming(schema, is_choice=False)
         elif kind in ("array", "map"):
             key = "items" if kind == "array" else "values"
@@ -115,6 +117,8 @@ class Reading:
         elif self._form in (Form.PYTHON, Form.MODEL) and records + kinds.count("map") > 1:
             if all(self._has_tag(branch, field) for branch in resolved if branch["type"] in RECORDS):
                 return built
+            if all(each.get("name") in self._evident for each in resolved if each["type"] in (*RECORDS, "map")):
+                return built
             shapes = Counter(map(_field_names, resolved))
             for number, branch in enumerate(resolved):
                 # A dict is written as the record that has exactly its fields, but a model may accept other fields.
@@ -126,6 +130,20 @@ class Reading:
     def _has_tag(self, record: dict[str, Any], field: str) -> bool:
         """Whether the model chooses the record's class by one of its values."""
         return any(each["name"] == self._hints.tags.get(field) for each in record["fields"])
+
+    @cached_property
+    def _evident(self) -> set[str]:
+        """The records that only the class of their name can read, in each field where they occur."""
+        if not self._hints.members:
+            return set()
+        uses = {(schema["name"], field) for _, field, schema in self._types.uses() if schema["type"] in RECORDS}
+        return {name for name, _ in uses} - {name for name, field in uses if not self._is_evident(name, field)}
+
+    def _is_evident(self, name: str, field: str) -> bool:
+        record, members = self._types.named[name], self._hints.members.get(field, [])
+        others = [member for member in members if not has_name(member.kind, all_names(record))]
+        names = [each["name"] for each in record["fields"]]
+        return len(others) == len(members) - 1 and all(member.needs_more_than(names) for member in others)
 
     def _naming(self, schema: dict[str, Any], *, is_choice: bool) -> dict[str, Any]:
         self.has_names = True

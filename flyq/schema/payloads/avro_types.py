@@ -31,6 +31,18 @@ class AvroTypes:
         fields = (field for schema in self.named.values() if schema["type"] in RECORDS for field in schema["fields"])
         return {field["name"] for field in fields if field.get("aliases")}
 
+    def uses(self) -> Iterator[tuple[str, str, dict[str, Any]]]:
+        """Yield a record's name, a field's name, and each type within that field. The root has empty names."""
+        pending = [("", "", self.root)]
+        for name, record in self.named.items():
+            if record["type"] in RECORDS:
+                pending += [(name, field["name"], field["type"]) for field in record["fields"]]
+        while pending:
+            name, field, schema = pending.pop()
+            yield name, field, (schema := self.resolve(schema))
+            if schema["type"] not in RECORDS:
+                pending += [(name, field, part) for part in parts(schema)]
+
     def walk(self) -> Iterator[dict[str, Any]]:
         seen: set[int] = set()
         pending = [self.root, *self.named.values()]
