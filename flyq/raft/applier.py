@@ -60,6 +60,7 @@ class Applier:
         self._source: EntrySource | None = None
         self._commit = self._applied_bytes = 0
         self._scheduled = False
+        """Whether a time slice is scheduled or running."""
         self._stopped = False
         self._preparing: asyncio.Future[None] | None = None
         self._prepared_index = 0
@@ -91,11 +92,15 @@ class Applier:
         else:
             self._prepare(snapshot.index, work, snapshot)
 
-    def commit(self, source: EntrySource, index: int) -> None:
-        """Schedule the entries up to `index` to be applied. `source` must hold all that are not yet applied."""
+    def commit(self, source: EntrySource, index: int, *, at_once: bool = False) -> None:
+        """Schedule the entries up to `index` to be applied. `source` must hold all that are not yet applied.
+
+        With `at_once`, the first time slice runs in this call, unless one is already scheduled or running.
+        """
         self._source = source
         self._commit = max(self._commit, index)
-        self._schedule()
+        if self.index < self._commit:
+            self._schedule(at_once=at_once)
 
     async def drained(self) -> None:
         """Wait until all committed entries are applied or the applier stops. Only one caller may wait at a time."""
@@ -140,47 +145,42 @@ class Applier:
             self._fail(failure)
             raise failure from error
 
-    def _schedule(self) -> None:
-        if not self._scheduled and not self._stopped and self._preparing is None and self.index < self._commit:
-            self._scheduled = True
+    def _schedule(self, *, at_once: bool = False) -> None:
+        if self._scheduled or self._stopped or self._preparing is not None:
+            return
+        self._scheduled = True
+        if at_once:
+            self._apply_slice()
+        else:
             asyncio.get_running_loop().call_soon(self._apply_slice)
 
     def _apply_slice(self) -> None:
         """Apply entries for about SLICE_SECONDS, then yield to the event loop."""
-        self._scheduled = False
         deadline = self._clock.monotonic() + SLICE_SECONDS
         while self.index < self._commit and not self._stopped and self._preparing is None:
             assert self._source is not None
             entries = self._source.entries(self.index + 1, min(self._commit, self.index + SLICE_ENTRIES))
             if not entries or not self._apply(entries, deadline):
                 break
+        self._scheduled = False
         if not self._stopped:
             self._on_progress(self.index)
-        if self._stopped or self.index >= self._commit:
+        if not self._stopped and self.index < self._commit:
+            self._schedule()
+        elif self._drained is not None:
             self._notify_drained()
-        self._schedule()
 
     def _apply(self, entries: tuple[Entry, ...], deadline: float) -> bool:
         """Apply entries in order. Return False if `deadline` has passed, an entry must wait or the applier stops."""
         for entry in entries:
             try:
-                if self._start_preparing(entry):
+                if not self._apply_entry(entry):
                     return False
-                self._apply_entry(entry)
             except Exception as error:
                 self._fail(state_machine_failure(entry.index, error))
                 return False
             if self._stopped or self._clock.monotonic() >= deadline:
                 return False
-        return True
-
-    def _start_preparing(self, entry: Entry) -> bool:
-        """Start the entry's `StateMachine.preparation`, if it needs one, and return whether it must wait for that."""
-        if entry.kind != KIND_COMMAND or entry.index == self._prepared_index:
-            return False
-        if (work := self._machine.preparation(entry.index, entry.command)) is None:
-            return False
-        self._prepare(entry.index, work)
         return True
 
     def _prepare(self, index: int, work: Callable[[], None], snapshot: SnapshotData | None = None) -> None:
@@ -207,17 +207,23 @@ class Applier:
                 self._fail(error if isinstance(error, CorruptState) else state_machine_failure(index, error))
         self._apply_slice()
 
-    def _apply_entry(self, entry: Entry) -> None:
+    def _apply_entry(self, entry: Entry) -> bool:
+        """Apply an entry. If it needs a `StateMachine.preparation`, start that instead and return False."""
+        index = entry.index
         if entry.kind != KIND_COMMAND:
-            self.index = entry.index
-            self._on_result(entry.index, None)
-            return
-        result = self._machine.apply(entry.index, entry.command)
-        self.index = self.last_command = entry.index
+            self.index = index
+            self._on_result(index, None)
+            return True
+        if index != self._prepared_index and (work := self._machine.preparation(index, entry.command)) is not None:
+            self._prepare(index, work)
+            return False
+        result = self._machine.apply(index, entry.command)
+        self.index = self.last_command = index
         self._applied_bytes += len(entry.command)
-        self._on_result(entry.index, result)
+        self._on_result(index, result)
         for applied, _ in self._subscribers:
-            applied(entry.index, result)
+            applied(index, result)
+        return True
 
     def _fail(self, error: FlyqError) -> None:
         self._stopped = True

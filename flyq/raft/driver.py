@@ -1,9 +1,9 @@
 """Run the Raft machine on the event loop (RF1).
 
-The machine is the Raft algorithm without I/O, and the engine wraps it. A turn ticks the machine and executes its
-outputs: disk writes (steps), messages to send and entries to apply. Messages, proposals, completed writes and a 20 ms
-timer trigger turns. Triggers in one loop iteration share a turn, which batches writing, sending and applying. An
-exception in a turn stops the node and is reported once (RF2).
+The machine is the Raft algorithm without I/O, and the engine wraps it. A turn executes the machine's outputs: disk
+writes (steps), messages to send and entries to apply. The messages and proposals of one loop iteration share a turn,
+which batches writing, sending and applying. A completed write has its turn at once, because clients wait for it. A
+20 ms timer checks the timeouts. An exception in a turn stops the node and is reported once (RF2).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVarTuple
 
 import msgspec
 
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from flyq.raft.core.engine import Engine
 
 _log = logging.getLogger("flyq.raft")
+_Arguments = TypeVarTuple("_Arguments")
 
 TICK_SECONDS = 0.02
 SOLE_VOTER_TICK_SECONDS = 1.0
@@ -99,7 +100,7 @@ class Driver:
         self._voters = engine.machine.voters
         self._start_timer()
         if self._alone:
-            self.wake()
+            self._loop.call_soon(self.tick)
 
     # -- turns ----------------------------------------------------------------------------------------------
 
@@ -111,16 +112,17 @@ class Driver:
 
     def handle(self, event: Event) -> None:
         """Deliver an event to the machine and schedule a turn."""
-        if not self._stopped:
-            self._check_loop_stall()
-            self._guarded(lambda: self.engine.handle(event))
-            self.wake()
+        self._run(self.engine.handle, event)
+        self.wake()
 
     def turn(self) -> None:
         """Run a turn immediately."""
-        if not self._stopped:
-            self._check_loop_stall()
-            self._guarded(self._turn)
+        self._run(self._turn)
+
+    def tick(self) -> None:
+        """Check the timeouts, and run a turn."""
+        self._run(self.engine.tick)
+        self._run(self._turn)
 
     def stop(self) -> None:
         """Stop running turns and wake the callers of `until`. Idempotent."""
@@ -149,15 +151,12 @@ class Driver:
 
     def _run_scheduled_turn(self) -> None:
         self._scheduled = False
-        self.turn()
+        self._run(self._turn)
 
     def _on_timer(self) -> None:
-        self.turn()
-        if not self._stopped:
-            self._guarded(self._release_deferred)
-            self._check_loop_stall()  # restarting the timer would hide a stall during this turn
-        if not self._stopped:
-            self._start_timer()
+        self.tick()
+        self._run(self._release_deferred)
+        self._run(self._start_timer)  # first reports a stall during this turn, which the new timer would hide
 
     def _start_timer(self) -> None:
         self._alone: bool = not self._process_ids and not self.engine.machine.other_voters
@@ -169,21 +168,24 @@ class Driver:
         self._writer.put(self._deferred.take_steps())
         self._send(self._deferred.take_messages())
 
-    def _guarded(self, action: Callable[[], object]) -> None:
+    def _run(self, action: Callable[[*_Arguments], object], *arguments: *_Arguments) -> None:
+        """Call `action`, unless the driver has stopped. Every entry point uses this.
+
+        An event loop stall is first reported to the machine (RF10), because buffered messages and completed writes can
+        run before the overdue timer.
+        """
+        now = self._clock.monotonic()
+        if now - self._timer_due_at >= LATE_SECONDS and not self._stopped:
+            self._report_stall(now)
+        if self._stopped:
+            return
         try:
-            action()
+            action(*arguments)
         except Exception as error:
             self._fail(_as_fatal_error(error))
 
-    def _check_loop_stall(self) -> None:
-        """Detect an event loop stall and report it to the machine before any other event (RF10).
-
-        Every entry point calls this, because buffered messages and completed writes can run before the overdue timer.
-        """
-        now = self._clock.monotonic()
+    def _report_stall(self, now: float) -> None:
         late = now - self._timer_due_at
-        if late < LATE_SECONDS or self._stopped:
-            return
         self._timer_due_at = now + self._tick_seconds
         self.stalls += 1
         self.worst_stall = max(self.worst_stall, late)
@@ -197,7 +199,6 @@ class Driver:
         self.handle(Stalled(int(late * 1_000_000)))
 
     def _turn(self) -> None:
-        self.engine.tick()
         self._process_ready(self.engine.take_ready())
         if self._watchers:
             self._wake_watchers()
@@ -216,10 +217,13 @@ class Driver:
 
     def _process_ready(self, ready: Ready) -> None:
         """Execute the machine's outputs; see `Ready`."""
-        if ready.steps:
-            self._track_steps(ready.steps)
-            # A sole voter ticks too rarely to hold anything back.
-            self._writer.put(ready.steps if self._alone else self._deferred.filter_steps(ready.steps))
+        machine = self.engine.machine
+        steps: Sequence[Step] = ready.steps
+        if steps:
+            self._track_steps(steps)
+            if not self._alone:  # a sole voter ticks too rarely to hold anything back
+                steps = self._deferred.filter_steps(steps)
+            self._writer.put(steps)
         if ready.messages:
             self._send(self._deferred.filter_messages(ready.messages))
         if ready.restore is not None:
@@ -227,13 +231,14 @@ class Driver:
             self._tickets.restored(ready.restore.index)
         for outcome in ready.outcomes:
             self._tickets.outcome(outcome)
-        self._applier.commit(self.engine.machine, ready.commit)
         if ready.leadership is not None:
             self._report_leadership(ready.leadership)
-        if self._voters != self.engine.machine.voters:
-            self._voters = self.engine.machine.voters
+        if self._voters != machine.log.voters:
+            self._voters = machine.log.voters
             _log.info("the Raft voters are %s", list(self._voters), extra={"fields": {"event": "raft_voters"}})
             self._on_voters_changed()
+        # This comes last, because subscribers may deliver events. A new write goes first: its thread needs the GIL.
+        self._applier.commit(machine, ready.commit, at_once=not steps)
 
     def _send(self, outgoing: Sequence[tuple[int, messages.Message]]) -> None:
         previous, body = None, b""
@@ -271,13 +276,16 @@ class Driver:
         Nothing waits for a write that only recorded the commit index, so `commit_index_only` triggers no turn.
         """
         self.waiting_for_space = False
+        self._run(self.engine.handle, done)
         if commit_index_only:
-            self._check_loop_stall()
-            self._guarded(lambda: self.engine.handle(done))
             return
         while self._unwritten and self._unwritten[0][0] <= done.seq:
             self.unwritten_bytes -= self._unwritten.pop(0)[1]
-        self.handle(done)
+        if self._snapshot_writes:
+            self._complete_snapshot_writes(done)
+        self._run(self._turn)
+
+    def _complete_snapshot_writes(self, done: StepDone) -> None:
         for seq in [seq for seq in self._snapshot_writes if seq <= done.seq]:
             future = self._snapshot_writes.pop(seq)
             if future.done():
@@ -354,10 +362,7 @@ class Driver:
     def peer_message(self, peer: int, body: bytes) -> None:
         """See `Receiver.peer_message`."""
         message = messages.decode(body)
-        if self._stopped:
-            return
-        self._check_loop_stall()
-        self._guarded(lambda: self.engine.receive(peer, self._process_ids[peer], message))
+        self._run(lambda: self.engine.receive(peer, self._process_ids[peer], message))
         self.wake()
 
     def peer_lost(self, peer: int) -> None:

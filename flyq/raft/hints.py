@@ -9,9 +9,7 @@ while the disk is full.
 
 from __future__ import annotations
 
-import contextlib
 import struct
-from collections.abc import Iterator
 
 from fastcrc.crc32 import iscsi as crc32c
 
@@ -63,7 +61,7 @@ class Hints:
 
     def note(self, commit: int) -> None:
         """Append a hint without syncing it. A short write leaves an invalid hint, which `load` skips."""
-        with _ignore_disk_full():
+        try:
             if self._file is None:
                 self._file = self._fs.open_append(self._path)
                 self._size = self._file.size()
@@ -71,12 +69,16 @@ class Hints:
                 self._file.truncate(0)
                 self._size = 0
             self._size += self._file.append([encode_hint(self._cluster_id, commit)])
+        except OSError as error:
+            _ignore_if_disk_full(error)
 
     def replace(self, commit: int) -> None:
         """Durably replace all hints with one for `commit`. On a full disk the old hints remain."""
         self.close()
-        with _ignore_disk_full():
+        try:
             write_durably(self._fs, self._path, encode_hint(self._cluster_id, commit))
+        except OSError as error:
+            _ignore_if_disk_full(error)
 
     def close(self) -> None:
         """Close the file; `note` opens it again."""
@@ -85,11 +87,7 @@ class Hints:
             self._file = None
 
 
-@contextlib.contextmanager
-def _ignore_disk_full() -> Iterator[None]:
-    """Ignore a full disk: a lost hint is no reason to stop the node."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno not in DISK_FULL_ERRNOS:
-            raise
+def _ignore_if_disk_full(error: OSError) -> None:
+    """Raise `error`, unless the disk is full: a lost hint is no reason to stop the node."""
+    if error.errno not in DISK_FULL_ERRNOS:
+        raise error

@@ -386,10 +386,14 @@ class ClusterNode:
 
     async def propose(self, command: bytes) -> Applied:
         """See `Consensus.propose`."""
+        return await self.submit(command)
+
+    def submit(self, command: bytes) -> asyncio.Future[Applied]:
+        """Like `propose`, but return a future. The errors that are known at once are raised by this call."""
         self._check_open()
         if len(command) > MAX_COMMAND_BYTES:
             raise InvalidRequest(f"the command has {len(command)} bytes; at most {MAX_COMMAND_BYTES} are allowed")
-        return await self._submit(KIND_COMMAND, command)
+        return self._submit(KIND_COMMAND, command)
 
     async def barrier(self) -> int:
         """See `Consensus.barrier`. Commits a no-op entry (RF14)."""
@@ -405,13 +409,13 @@ class ClusterNode:
         self.disk.reserve_space(size, driver.unwritten_bytes)
         return driver
 
-    async def _submit(self, kind: int, command: bytes) -> Applied:
+    def _submit(self, kind: int, command: bytes) -> asyncio.Future[Applied]:
         driver = self._admit(len(command) + ENTRY_COST)
         ticket, result = self._tickets.take(command)
         engine = driver.engine
         engine.propose(ticket, kind, command, engine.now() + self._proposal_timeout_us)
         driver.wake()
-        return await result
+        return result
 
     def _check_open(self) -> Driver:
         if self._failure is not None:

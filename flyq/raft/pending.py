@@ -46,6 +46,7 @@ class PendingTable:
             self._free += size
             if index in self._waiting:
                 done.append(Outcome(self._waiting.pop(index), Result.COMMITTED, index))
+        self.next_expiry()  # drops the deadlines of the completed proposals
         return done
 
     def expire(self, now: int) -> list[Outcome]:

@@ -110,7 +110,7 @@ class StandaloneNode(ClusterNode):
 
     def _start_engine(self, loaded: LoadedState) -> Driver:
         driver = super()._start_engine(loaded)
-        driver.turn()  # runs the Raft engine once, which is enough to win the election
+        driver.tick()  # runs the Raft engine once, which is enough to win the election
         return driver
 
     async def _join_cluster(self, driver: Driver) -> None:

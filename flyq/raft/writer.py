@@ -11,12 +11,10 @@ without a retry or further writes (RF2).
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import queue
 import threading
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from flyq.host.clock import Clock
@@ -130,16 +128,24 @@ class ClusterWriter:
 
     def _run_group(self, first: AppendGroup) -> _Job | None:
         """Write `first` and the appends queued after it as one group. Return the next job, if one was dequeued."""
-        entries = list(first.entries)
-        size = sum(len(entry.command) for entry in entries)
-        done = StepDone(first.seq, first.generation)
+        group = first
         hint: NoteCommit | None = None
         next_job: _Job | None = None
-        while size < MAX_JOURNAL_GROUP_BYTES:
-            try:
-                next_job = self._queue.get_nowait()
-            except queue.Empty:
-                break
+        if not self._queue.empty():
+            group, hint, next_job = self._merge_queued(first)
+        self._run_step(group, StepDone(group.seq, group.generation))
+        if hint is not None and self._failure is None:
+            self._run_step(hint, None)
+        return next_job
+
+    def _merge_queued(self, first: AppendGroup) -> tuple[AppendGroup, NoteCommit | None, _Job | None]:
+        """Return `first` with the appends queued after it, the newest hint among them, and the job that ends them."""
+        entries, seq = list(first.entries), first.seq
+        size = sum(len(entry.command) for entry in entries)
+        hint: NoteCommit | None = None
+        next_job: _Job | None = None
+        while size < MAX_JOURNAL_GROUP_BYTES and not self._queue.empty():
+            next_job = self._queue.get()
             # The generation changes when entries are removed from the log; a group must not span that.
             if isinstance(next_job, AppendGroup) and next_job.generation == first.generation:
                 entries += next_job.entries
@@ -148,13 +154,9 @@ class ClusterWriter:
                 hint = next_job
             else:
                 break
-            done = StepDone(max(done.seq, next_job.seq), done.generation)  # appends may have overtaken a hint
+            seq = max(seq, next_job.seq)  # appends may have overtaken a hint
             next_job = None
-        group = AppendGroup(done.seq, done.generation, tuple(entries))
-        self._run_step(group, done)
-        if hint is not None and self._failure is None:
-            self._run_step(hint, None)
-        return next_job
+        return AppendGroup(seq, first.generation, tuple(entries)), hint, next_job
 
     def _run_step(self, step: Step, done: StepDone | None) -> None:
         if self._failure is not None:
@@ -210,8 +212,10 @@ class ClusterWriter:
         self._call_on_loop(self._on_failure, self._failure)
 
     def _call_on_loop(self, callback: Callable[..., None], *args: Any) -> None:
-        with contextlib.suppress(RuntimeError):  # the event loop is closed, so nothing is waiting
-            self._loop.call_soon_threadsafe(partial(callback, *args))
+        try:
+            self._loop.call_soon_threadsafe(callback, *args)
+        except RuntimeError:
+            return  # the event loop is closed, so nothing is waiting
 
 
 def _as_flyq_error(error: BaseException) -> FlyqError:

@@ -15,7 +15,7 @@ from flyq.raft.messages import Message
 
 
 class Engine:
-    """Timestamps events and batches the proposals that arrive between two ticks."""
+    """Timestamps events and batches the proposals that arrive between two calls of `take_ready`."""
 
     def __init__(self, config: RaftConfig, loaded: LoadedState, clock: Clock, random: Callable[[], float]) -> None:
         self._clock = clock
@@ -27,7 +27,7 @@ class Engine:
         return int(self._clock.monotonic() * 1_000_000)
 
     def propose(self, ticket: int, kind: int, command: bytes, expires_at: int) -> None:
-        """Queue a proposal; the next `tick` submits it.
+        """Queue a proposal; the next `take_ready` submits it.
 
         `ticket` identifies the proposal in its outcome. `expires_at` is the time, as returned by `now`, at which the
         caller stops waiting.
@@ -35,10 +35,7 @@ class Engine:
         self._queued.append(Propose(ticket, command, expires_at, kind))
 
     def tick(self) -> None:
-        """Submit the queued proposals and handle timeouts."""
-        if self._queued:
-            queued, self._queued = self._queued, []
-            self.machine.propose(queued)
+        """Handle timeouts."""
         self.handle(Tick())
 
     def receive(self, peer: int, process_id: bytes, message: Message) -> None:
@@ -50,5 +47,8 @@ class Engine:
         self.machine.handle(event, self.now())
 
     def take_ready(self) -> Ready:
-        """Return what the machine has produced since the last call, such as disk writes and messages to send."""
+        """Submit the queued proposals, and return the machine's new outputs, such as disk writes and messages."""
+        if self._queued:
+            queued, self._queued = self._queued, []
+            self.machine.propose(queued, self.now())
         return self.machine.ready()

@@ -18,7 +18,7 @@ import errno
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar, TypeVarTuple
 
 from flyq.host.fair_turns import yield_gil
 from flyq.host.filesystem import DISK_FULL_ERRNOS, FileSystem, NothingReplaced, write_durably
@@ -26,6 +26,7 @@ from flyq.model.errors import CorruptState, StorageFull
 from flyq.model.limits import KIB, MAX_JOURNAL_BYTES, MIB, RAFT_DISK_MARGIN
 from flyq.model.units import format_size
 from flyq.raft.journal_format import (
+    GROUP_SIZE,
     RECORD_HEAD_SIZE,
     RESTORE_ADVICE,
     Entry,
@@ -37,6 +38,8 @@ from flyq.raft.journal_format import (
     scan,
 )
 
+T = TypeVar("T")
+_Arguments = TypeVarTuple("_Arguments")
 RandomBytes: TypeAlias = Callable[[int], bytes]
 PART_BYTES = MIB // 4
 """A journal is rewritten in parts, because it grows during a long snapshot and a large copy stalls the event loop."""
@@ -175,8 +178,8 @@ class Journal:
         """
         group = encode_group(self._header.salt, self._size, self.end_index, entries)
         check_free_space(self._fs, self._path, len(group))
-        position = self._size + len(group) - sum(_record_size(entry) for entry in entries)
-        self._write(group, pad=True)
+        position = self._size + GROUP_SIZE
+        self._change(self._write, group, PADDING_BYTES)
         for entry in entries:
             self._positions.append(position)
             position += _record_size(entry)
@@ -210,7 +213,7 @@ class Journal:
         group = encode_group(self._header.salt, self._size, self.end_index)
         with contextlib.suppress(StorageFull):
             check_free_space(self._fs, self._path, len(group))
-            self._write(group, pad=False)
+            self._change(self._write, group, 0)
             if self._padded_size > self._size:
                 self._truncate(self._size)
             self._sealed = True
@@ -223,8 +226,7 @@ class Journal:
         """
         keep = self._read_from(index + 1) if self.term_at(index) == term else ()
         header = JournalHeader(self._header.cluster_id, index, term, salt)
-        with self._writing():
-            new_journal = Journal.create(self._fs, self._path, header, keep)
+        new_journal = self._change(Journal.create, self._fs, self._path, header, keep)
         self.close()
         return new_journal
 
@@ -256,57 +258,54 @@ class Journal:
             raise CorruptState(f"{self._path} was damaged while the broker was running; {RESTORE_ADVICE}")
         return entries
 
-    def _write(self, data: bytes, *, pad: bool) -> None:
-        with self._writing():
-            if not self._try_write(data):
-                self._file.truncate(self._size)
-                self._padded_size = self._size
-                self._file.sync()
-                raise _disk_full_error(self._path)
-            self._size += len(data)
-            if self._size > self._padded_size:
-                self._padded_size = self._size + (self._append_zeros() if pad else 0)
-            self._file.sync()
-
-    def _try_write(self, data: bytes) -> bool:
-        """Write behind the last group. Return False if the disk is full, in which case a part may have been written."""
+    def _write(self, data: bytes, padding: int) -> None:
+        """Durably write behind the last group. If that lengthens the file, add `padding` zeros."""
         try:
             self._overwriter.write_at(self._size, data)
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 raise
-            return False
-        return True
+            self._file.truncate(self._size)  # a part may have been written
+            self._padded_size = self._size
+            self._file.sync()
+            raise _disk_full_error(self._path) from None
+        self._size += len(data)
+        if self._size > self._padded_size:
+            self._padded_size = self._size + (self._append_zeros(padding) if padding else 0)
+        self._file.sync()
 
-    def _append_zeros(self) -> int:
+    def _append_zeros(self, count: int) -> int:
         """Return the number of zeros that had room. They only save time, so a full disk is not an error."""
         try:
-            return self._file.append([bytes(PADDING_BYTES)])
+            return self._file.append([bytes(count)])
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 raise
             return 0
 
     def _truncate(self, end: int) -> None:
-        with self._writing():
+        def truncate() -> None:
             if end < self._padded_size:
                 self._file.truncate(end)
                 self._size = end
                 self._padded_size = end
             self._file.sync()
+
+        self._change(truncate)
         self._sealed = False
 
-    @contextlib.contextmanager
-    def _writing(self) -> Iterator[None]:
+    def _change(self, write: Callable[[*_Arguments], T], *arguments: *_Arguments) -> T:
+        """Call a function that changes the file, unless an earlier one has failed (RF2)."""
         if self._failed:
             raise OSError(errno.EIO, "an earlier write failed", self._path)
         self._failed = True
         try:
-            yield
+            result = write(*arguments)
         except StorageFull:  # the file is unchanged
             self._failed = False
             raise
         self._failed = False
+        return result
 
 
 def _record_size(entry: Entry) -> int:

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from flyq.host.filesystem import DISK_FULL_ERRNOS, FileSystem
-from flyq.model.errors import ConfigError, CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed
+from flyq.model.errors import ConfigError, CorruptState, FlyqError, ForeignFolder, ReadOnlyFolder, StorageFailed
 from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
 from flyq.raft.hints import Hints
 from flyq.raft.journal_format import RESTORE_ADVICE, SALT_SIZE, Entry, JournalHeader, scan
@@ -219,9 +219,10 @@ class RaftStore(ABC):
         Journal.create(self._fs, self._journal_path, header).close()
 
     def _append(self, entries: tuple[Entry, ...]) -> None:
-        if entries[0].index != self.journal.end_index + 1:
-            raise ValueError(f"entry {entries[0].index} does not follow entry {self.journal.end_index}")
-        self.journal.append_group(entries)
+        journal = self.journal
+        if entries[0].index != journal.end_index + 1:
+            raise ValueError(f"entry {entries[0].index} does not follow entry {journal.end_index}")
+        journal.append_group(entries)
 
     def _load(self, hint: int) -> tuple[SnapshotData | None, tuple[Entry, ...]]:
         """Load the snapshot and later entries, and make them durable. They must reach the committed index `hint`."""
@@ -298,14 +299,15 @@ class RaftStore(ABC):
         try:
             yield
         except OSError as error:
-            path = error.filename or self._directory
-            if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
-                raise ReadOnlyFolder(
-                    f"{path} cannot be written: {error.strerror}; check its owner and mount"
-                ) from error
-            if error.errno == errno.EFBIG:
-                raise CorruptState(f"{path} exceeds its size limit: {error}; {RESTORE_ADVICE}") from error
-            raise StorageFailed(f"{path}: {error.strerror or error}; metadata cannot be made durable") from error
+            raise self._translated(error) from error
+
+    def _translated(self, error: OSError) -> FlyqError:
+        path = error.filename or self._directory
+        if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
+            return ReadOnlyFolder(f"{path} cannot be written: {error.strerror}; check its owner and mount")
+        if error.errno == errno.EFBIG:
+            return CorruptState(f"{path} exceeds its size limit: {error}; {RESTORE_ADVICE}")
+        return StorageFailed(f"{path}: {error.strerror or error}; metadata cannot be made durable")
 
 
 class StandaloneStore(RaftStore):
@@ -344,12 +346,14 @@ class StandaloneStore(RaftStore):
 
     def execute(self, step: Step) -> None:
         """See `RaftStore.execute`. Only appends and snapshots are stored."""
-        with self._translate_os_errors():
+        try:
             match step:
                 case AppendGroup():
                     self._append(step.entries)
-                    self._hints.note(self.journal.end_index)
+                    self._hints.note(step.entries[-1].index)
                 case SaveSnapshot():
                     self.save_snapshot(step.snapshot.index, step.snapshot.term, step.snapshot.body)
                 case _:
                     raise ValueError(f"a standalone broker cannot store {step}")
+        except OSError as error:
+            raise self._translated(error) from error

@@ -99,6 +99,20 @@ async def test_applying_yields_to_the_loop_every_5_ms(bench: Bench) -> None:
     assert bench.machine.applied == list(range(1, 100, 2))
 
 
+async def test_at_once_applies_one_slice_in_the_call_and_never_inside_another(bench: Bench) -> None:
+    notified: list[int] = []
+
+    def commit_more(index: int, result: Any) -> None:
+        bench.applier.commit(Log(), 100, at_once=True)
+        notified.append(index)
+
+    bench.applier.subscribe(commit_more, None)
+    bench.applier.commit(Log(), 1, at_once=True)
+    assert 0 < len(bench.machine.applied) <= 6
+    await bench.applier.drained()
+    assert notified == bench.machine.applied == list(range(1, 100, 2))
+
+
 async def test_entries_complete_in_order_and_subscribers_are_notified(bench: Bench) -> None:
     received: list[tuple[int, Any]] = []
     bench.applier.subscribe(lambda *arguments: received.append(arguments), None)

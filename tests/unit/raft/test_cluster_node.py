@@ -516,7 +516,7 @@ async def test_a_loop_stall_is_reported_once_and_causes_no_election(
     assert leader.status().term == term
 
 
-@pytest.mark.parametrize("first", ["turn", "completion", "message", "event"])
+@pytest.mark.parametrize("first", ["tick", "turn", "completion", "message", "event"])
 async def test_a_stall_is_reported_before_the_next_event(
     group: Group, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -524,7 +524,7 @@ async def test_a_stall_is_reported_before_the_next_event(
     leader = await group.leader()
     await leader.propose(b"x")
     driver, reported = leader.driver, []
-    for name in ("handle", "receive", "tick"):
+    for name in ("handle", "receive", "tick", "take_ready"):
         real = getattr(driver.engine, name)
 
         def spy(*args: Any, name: str = name, real: Callable[..., Any] = real) -> Any:
@@ -535,6 +535,7 @@ async def test_a_stall_is_reported_before_the_next_event(
     time.sleep(0.3)  # noqa: ASYNC251  # this is the stall
     done = StepDone(0, 0)
     calls: dict[str, Callable[[], None]] = {
+        "tick": driver.tick,
         "turn": driver.turn,
         "completion": lambda: driver.step_done(done, commit_index_only=True),
         "message": lambda: driver.peer_message(

@@ -96,7 +96,7 @@ def test_a_rejected_proposal_does_not_shift_the_indexes_of_its_batch() -> None:
     bench = Bench(1, max_command_bytes=1)
     bench.feed(Tick())
     bench.write()
-    bench.machine.propose([Propose(0, b"a", LONG), Propose(1, b"too large", LONG), Propose(2, b"b", LONG)])
+    bench.machine.propose([Propose(0, b"a", LONG), Propose(1, b"too large", LONG), Propose(2, b"b", LONG)], 0)
     bench.feed()
     bench.write()
     assert {each.ticket: each.index for each in bench.outcomes if each.result is Result.COMMITTED} == {0: 2, 2: 3}
