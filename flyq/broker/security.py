@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from flyq.broker.cluster.control_plane import ControlPlane
+from flyq.broker.cluster.metadata_watch import COMMIT_RECORDS
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.password_reset import PasswordResets
 from flyq.broker.settings import BrokerSettings
@@ -101,7 +102,7 @@ class SecurityServices:
         self._audit = AuditLog(self._fs, settings.data_dir, self._clock.wall_ms, self._metrics.audit_lost)
         self._audit.start(f"broker {settings.broker_id}, FlyQ {__version__}")
         _apply_quotas(registry, quotas, control_plane.machine.image)
-        control_plane.add_listener(partial(self._changed, registry, quotas))
+        control_plane.add_listener(partial(self._changed, registry, quotas), ignores=COMMIT_RECORDS)
         self._audit_damage()
         resets = PasswordResets(self._fs, self._clock, settings, control_plane, self.audit)
         self._resets = start_loop("flyq-password-reset", resets.run)

@@ -19,6 +19,7 @@ import msgspec
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.cluster.disk_reserve_proposer import DiskReserveProposer
+from flyq.broker.cluster.metadata_watch import COMMIT_RECORDS
 from flyq.broker.resources import BrokerResources
 from flyq.host.concurrency.pacing import Paced
 from flyq.host.concurrency.tasks import start_loop
@@ -101,7 +102,7 @@ class TieredStorage:
         self._had_objects = uses_store(self._image())
         self._store_id, self._has_store_id = "", asyncio.Event()
         self._metadata_changed()
-        control_plane.add_listener(self._metadata_changed)
+        control_plane.add_listener(self._metadata_changed, ignores=COMMIT_RECORDS)
         self._tasks = [start_loop("flyq-remote-store", self._run)]
 
     async def stop(self) -> None:

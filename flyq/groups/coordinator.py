@@ -110,7 +110,7 @@ class GroupCoordinator:
 
     def __init__(self, broker_id: int, image: MetadataImage, moment: Moment) -> None:
         self._me = broker_id
-        self._image = image
+        self.image = image
         self._leader_epochs: dict[int, int] = {}
         self._groups: dict[bytes, ActiveGroup] = {}
         self._pending_groups: set[bytes] = set()
@@ -142,7 +142,7 @@ class GroupCoordinator:
 
     def metadata(self, image: MetadataImage, delta: GroupsDelta, topics: Iterable[str] | None, moment: Moment) -> None:
         """Apply a metadata change. `topics` names the topics that gained or lost partitions, or is None if unknown."""
-        self._image = image
+        self.image = image
         if image.groups is None:
             return
         if delta.restored:  # a snapshot replaced the metadata, so any group may have changed
@@ -167,7 +167,7 @@ class GroupCoordinator:
 
     def _update_leadership(self, partitions: Iterable[int], moment: Moment) -> None:
         """Start or stop coordinating these offsets partitions, as the metadata requires."""
-        groups = self._image.groups
+        groups = self.image.groups
         assert groups is not None
         for number in partitions:
             partition = groups.partitions[number]
@@ -211,21 +211,21 @@ class GroupCoordinator:
 
     def _unload_partition(self, number: int) -> None:
         """Stop coordinating an offsets partition, and fail its waiting requests with `NotCoordinator`."""
-        assert self._image.groups is not None
+        assert self.image.groups is not None
         error = NotCoordinator(f"the coordinator of __consumer_offsets partition {number} has changed")
-        for group_id in [g for g in self._groups if self._image.groups.partition_of(g).number == number]:
+        for group_id in [g for g in self._groups if self.image.groups.partition_of(g).number == number]:
             for live in self._groups.pop(group_id).live.values():
                 self._fail_pending_leave(live, error)
-        for group_id in [g for g in self.rebalances if self._image.groups.partition_of(g).number == number]:
+        for group_id in [g for g in self.rebalances if self.image.groups.partition_of(g).number == number]:
             del self.rebalances[group_id]
-        for key in [k for k in self._joining if self._image.groups.partition_of(k[0]).number == number]:
+        for key in [k for k in self._joining if self.image.groups.partition_of(k[0]).number == number]:
             joining = self._joining.pop(key)
             if joining.token is not None:
                 self._respond_error(joining.token, joining.request, error)
 
     def _group_changed(self, group_id: bytes, moment: Moment) -> None:
         """Update a group after its state in the metadata has changed."""
-        groups = self._image.groups
+        groups = self.image.groups
         assert groups is not None
         stored = groups.group(group_id)
         if stored is None:
@@ -321,13 +321,13 @@ class GroupCoordinator:
             live.proposed_at = moment.now - 0.9 * PROPOSAL_RETRY_SECONDS
 
     def _stored(self, group_id: bytes) -> GroupState:
-        assert self._image.groups is not None
-        return self._image.groups.group(group_id) or GroupState()
+        assert self.image.groups is not None
+        return self.image.groups.group(group_id) or GroupState()
 
     # -- commands -------------------------------------------------------------------------------------------
 
     def _reconcile(self, group: ActiveGroup, members: Iterable[bytes], moment: Moment) -> None:
-        groups = self._image.groups
+        groups = self.image.groups
         assert groups is not None
         for command in group.reconcile(members, groups.partition_of(group.group_id).leader_epoch, moment.now):
             self._out.append(Propose(("set", group.group_id, command.member), command))
@@ -344,8 +344,8 @@ class GroupCoordinator:
             return
         live.removal_proposed_at = moment.now
         self._schedule_check(group.group_id, member_id, live, moment.now + PROPOSAL_RETRY_SECONDS)
-        assert self._image.groups is not None
-        epoch = self._image.groups.partition_of(group.group_id).leader_epoch
+        assert self.image.groups is not None
+        epoch = self.image.groups.partition_of(group.group_id).leader_epoch
         left_temporarily = left_temporarily and state.instance is not None
         joined = state.kafka.joined if state.kafka else None
         command = RemoveMember(epoch, group.group_id, member_id, moment.wall_ms, left_temporarily, joined)
@@ -399,7 +399,7 @@ class GroupCoordinator:
         key = HEARTBEAT_MS if HEARTBEAT_MS in configs and SHARE_HEARTBEAT_MS not in configs else SHARE_HEARTBEAT_MS
         return GroupHeartbeatResponse(
             epoch=state.epoch,
-            assigned=shared_partitions(self._image, state.topics if live.topics is None else live.topics),
+            assigned=shared_partitions(self.image, state.topics if live.topics is None else live.topics),
             session_ms=state.session_ms,
             heartbeat_ms=min(numeric_config(configs, key), state.session_ms // 3),
             progress=ASSIGNED,
@@ -419,7 +419,7 @@ class GroupCoordinator:
     def _addressed(
         self, token: Token, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse
     ) -> MemberResponse:
-        groups = self._image.groups
+        groups = self.image.groups
         response.seq = request.seq
         response.leader_epoch = groups.partition_of(request.group).leader_epoch if groups is not None else 0
         return MemberResponse(token, response)
@@ -453,7 +453,7 @@ class GroupCoordinator:
             self._respond_error(token, request, error)
 
     def _check(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
-        groups = self._image.groups
+        groups = self.image.groups
         if groups is None:
             raise NotReady("consumer groups are not initialized yet; retry")
         partition = groups.partition_of(request.group)
@@ -549,7 +549,7 @@ class GroupCoordinator:
             raise GroupFull(f"the group is full: it has {len(group.state.members)} members")
 
     def _propose_join(self, request: GroupHeartbeatRequest, client_id: str, host: str) -> None:
-        groups = self._image.groups
+        groups = self.image.groups
         assert groups is not None
         state = groups.group(request.group)
         configs = state.configs if state is not None else {}
@@ -646,7 +646,7 @@ class GroupCoordinator:
                 self._pending_groups.discard(group_id)
                 continue
             if group.rebalance_at is not None and moment.now >= group.rebalance_at:
-                self.rebalances[group_id] += group.recompute_target(self._image)
+                self.rebalances[group_id] += group.recompute_target(self.image)
             if group.to_reconcile:
                 self._reconcile(group, group.to_reconcile, moment)
 
@@ -655,7 +655,7 @@ class GroupCoordinator:
         failures = {}
         for group_id, group in self._groups.items():
             if group.plugin_status.failures and group.rebalance_at is None:
-                self.rebalances[group_id] += group.recompute_target(self._image)
+                self.rebalances[group_id] += group.recompute_target(self.image)
             if failure := group.plugin_status.failures.get(ASSIGNORS.kind):
                 failures[group_id] = failure
         return failures

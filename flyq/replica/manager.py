@@ -273,7 +273,8 @@ class PartitionManager:
             elif _is_recovered_here(change.after, self._broker_id):
                 self._close_if_damaged(change.after)
         self.driver.apply(self.directory.image, delta)
-        self._configure(delta.reconfigured)
+        if delta.reconfigured:
+            self._configure(delta.reconfigured)
         for change in delta.changed:
             if (partition := self.directory.online.get(change.after.id)) is not None:
                 partition.clear_repaired_damage()

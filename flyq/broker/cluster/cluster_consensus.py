@@ -263,7 +263,9 @@ class ClusterConsensus:
         leader_deadline = min(deadline, loop.time() + LEADER_WAIT_SECONDS)
         backoff, reason = INITIAL_BACKOFF_SECONDS, "none has been elected"
         while True:
-            leader = await self._wait_for_leader(leader_deadline)
+            leader = self._node.leader()
+            if leader is None:
+                leader = await self._wait_for_leader(leader_deadline)
             if leader is not None:
                 try:
                     return await (run_locally() if leader == self.node_id else forward(leader))

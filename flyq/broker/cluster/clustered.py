@@ -22,7 +22,7 @@ from flyq.broker.cluster.metadata_check import (
     check_metadata_not_marked_differing,
     mark_metadata_differs,
 )
-from flyq.broker.cluster.metadata_watch import MetadataWatch
+from flyq.broker.cluster.metadata_watch import COMMIT_RECORDS, MetadataWatch
 from flyq.broker.cluster.peer_addresses import PeerAddresses, PeerTable
 from flyq.broker.cluster.peer_dispatcher import CallHandler, CallResponse, PeerDispatcher
 from flyq.broker.cluster.pending_growth import PendingGrowth
@@ -125,6 +125,7 @@ class ClusterControlPlane(ControlPlane):
         self._controller_calls = ControllerCalls(parts.network, parts.control)
         self._consensus = ClusterConsensus(self._node, self._controller_calls, self._image, context.make_room)
         self.consensus = self._consensus
+        self.submit = self._consensus.propose
         self._metadata_check = self._new_metadata_check()
         raft = self.raft = ClusterRaftView(self._node, self._image, self.differing_brokers, self._consensus.query)
         self._growth = PendingGrowth(context, self._node, self.machine, raft)
@@ -195,7 +196,7 @@ class ClusterControlPlane(ControlPlane):
         self._started = True
         if self._lacks_data():
             _log.warning("%s", _describe_missing_data(context.data_dir))
-        self.add_listener(self._metadata_changed)
+        self.add_listener(self._metadata_changed, ignores=COMMIT_RECORDS)
         self._update_peers(self.machine.image)
         if self._voter_check.confirmed:
             await asyncio.to_thread(self._voter_check.store)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.broker.cluster.disk_monitor import DiskMonitor
-from flyq.broker.cluster.metadata_watch import Follower, MetadataListener, MetadataWatch
+from flyq.broker.cluster.metadata_watch import Follower, MetadataListener, MetadataWatch, RecordTypes
 from flyq.broker.cluster.peer_dispatcher import CallHandler
 from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import RaftView, StandaloneRaftView
@@ -80,6 +80,8 @@ class ControlPlane(ABC):
     """
 
     consensus: Consensus
+    submit: Callable[[bytes], Awaitable[Applied]]
+    """Like `consensus.propose`, but where possible it returns a future, which needs no task. It may raise at once."""
     raft: RaftView
     frames: FrameSender | None = None
     calls: Calls | None = None
@@ -113,9 +115,9 @@ class ControlPlane(ABC):
     def _disk_waits(self) -> DiskWaits:
         return DiskWaits() if self._partitions is None else self._partitions.disk_waits()
 
-    def add_listener(self, listener: MetadataListener) -> None:
-        """Call `listener` after every metadata change."""
-        self._watch.add_listener(listener)
+    def add_listener(self, listener: MetadataListener, ignores: RecordTypes = frozenset()) -> None:
+        """See `MetadataWatch.add_listener`."""
+        self._watch.add_listener(listener, ignores)
 
     @abstractmethod
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
@@ -220,6 +222,7 @@ class StandaloneControlPlane(ControlPlane):
             on_sync=self._journal_flushed,
             on_full=lambda: context.write_refused("the metadata journal cannot be written"),
         )
+        self.submit = node.submit
         self._disk_monitor = DiskMonitor(node, context.clock, lambda: self.machine.image, self._disk_waits, None)
         self.raft = StandaloneRaftView(node)
         self._watch = MetadataWatch(node, self.machine, context.broker_id, context.on_failure)

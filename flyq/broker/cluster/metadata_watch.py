@@ -10,7 +10,7 @@ from typing import Any, Protocol, TypeAlias
 
 from flyq.metadata.image.delta import Delta, delta_between
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.records import Record
+from flyq.metadata.image.records import GroupsChanged, Record, TransactionsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.model.errors import FlyqError
 from flyq.model.feature_levels import HIGHEST_LEVEL
@@ -30,6 +30,12 @@ class Follower(Protocol):
 
 MetadataListener: TypeAlias = Callable[[MetadataImage, MetadataImage, tuple[Record, ...] | None], None]
 """A metadata listener. It gets the old image, the new image, and the records applied (None for a snapshot)."""
+RecordTypes: TypeAlias = frozenset[type[Record]]
+
+GROUP_RECORDS: RecordTypes = frozenset({GroupsChanged})
+TRANSACTION_RECORDS: RecordTypes = frozenset({TransactionsChanged})
+COMMIT_RECORDS = GROUP_RECORDS | TRANSACTION_RECORDS
+"""The records of commits and acknowledgements, which are far more frequent than all others."""
 
 
 class MetadataWatch:
@@ -56,7 +62,7 @@ class MetadataWatch:
         self._started = False
         self._incarnation_tracker: IncarnationTracker | None = None
         self._follower: Follower | None = None
-        self._listeners: list[MetadataListener] = []
+        self._listeners: list[tuple[MetadataListener, RecordTypes]] = []
         consensus.subscribe(self._on_applied, self._on_restored)
 
     def started(self) -> None:
@@ -71,9 +77,12 @@ class MetadataWatch:
         """Pass every later change to `follower`."""
         self._follower = follower
 
-    def add_listener(self, listener: MetadataListener) -> None:
-        """Add a listener for every later change. Listeners are called after the `Follower`."""
-        self._listeners.append(listener)
+    def add_listener(self, listener: MetadataListener, ignores: RecordTypes = frozenset()) -> None:
+        """Add a listener for every later change, except those that have only records of the types in `ignores`.
+
+        Listeners are called in the order in which they were added, after the `Follower`.
+        """
+        self._listeners.append((listener, ignores))
 
     def registered(self, tracker: IncarnationTracker) -> None:
         """Record that this incarnation is registered. A later registration with the same id stops this broker."""
@@ -97,8 +106,10 @@ class MetadataWatch:
             self._check_incarnation(broker_id, before, after)
         if self._follower is not None:
             self._follower.apply(after, delta)
-        for listener in self._listeners:
-            listener(before, after, records)
+        types = None if records is None else frozenset(map(type, records))
+        for listener, ignores in self._listeners:
+            if types is None or not types <= ignores:
+                listener(before, after, records)
 
     def _check_incarnation(self, broker_id: int, before: MetadataImage, after: MetadataImage) -> None:
         previous, current = before.brokers.get(broker_id), after.brokers.get(broker_id)

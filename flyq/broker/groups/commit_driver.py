@@ -8,15 +8,16 @@ Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Hashable
+from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
 from math import inf
 from typing import Any, Final, Protocol, TypeVar
 
-from flyq.broker.groups.commit_proposal import NOT_CONFIRMED, propose_commits
-from flyq.groups.commits import AnyCommit, CommitQueue, CommitResult
+from flyq.groups.commits import AnyCommit, Batch, CommitQueue, CommitResult
 from flyq.host.clock import Clock
+from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, KafkaCommit
+from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, FlyqError, OutcomeUnknown
 from flyq.net.pending import PendingResult
 from flyq.net.shared_timer import SharedTimer
@@ -24,6 +25,7 @@ from flyq.raft.interfaces import Applied
 
 T = TypeVar("T")
 
+_NOT_CONFIRMED: Final = "the commit was not confirmed in time; commit again, with the same epoch and seq"
 _MAX_COLLECT_SECONDS: Final = 0.003
 """How long commits that are due may be delayed while every event loop iteration brings more. It is enough to read
 dozens of commits, and ends the delay under a constant stream of them."""
@@ -47,17 +49,13 @@ class _PendingCommit(PendingResult):
 
 
 class CommitDriver:
-    """Drives the `CommitQueue` of each protocol. `propose` replicates a command, and `spawn` starts a task."""
+    """Drives the `CommitQueue` of each protocol. `propose` replicates a command."""
 
-    def __init__(
-        self,
-        clock: Clock,
-        propose: Callable[[bytes], Awaitable[Applied]],
-        spawn: Callable[[Coroutine[Any, Any, None]], None],
-    ) -> None:
+    def __init__(self, clock: Clock, propose: Callable[[bytes], Awaitable[Applied]]) -> None:
         self._now = clock.monotonic
         self._propose = propose
-        self._spawn = spawn
+        self.proposals: set[asyncio.Future[Applied]] = set()
+        """The commands in flight. `stop` cancels them."""
         self._loop = asyncio.get_running_loop()
         self._queues: dict[type, CommitQueue] = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
         self._send_handle: asyncio.Handle | None = None
@@ -97,6 +95,8 @@ class CommitDriver:
         self._stopped = True
         if self._send_handle is not None:
             self._send_handle.cancel()
+        for proposal in self.proposals:
+            proposal.cancel()
         for queue in self._queues.values():
             self._complete(queue.fail_all())
 
@@ -127,12 +127,24 @@ class CommitDriver:
         self._collect_until = inf
         for queue in self._queues.values():
             for batch in queue.take(now):
-                on_end = partial(self._on_end, queue, batch.number)
-                self._spawn(propose_commits(self._propose, batch.command, on_end))
+                self._send(queue, batch)
             self._schedule(queue, now)
 
-    def _on_end(self, queue: CommitQueue, number: int, outcome: Any) -> None:
-        """Answer the commits of a command. `outcome` is the `results` of its reply, or a `FlyqError`."""
+    def _send(self, queue: CommitQueue, batch: Batch) -> None:
+        try:
+            proposal = asyncio.ensure_future(self._propose(encode_command(batch.command)))
+        except FlyqError as error:
+            self._complete(queue.failed(batch.number, error))
+            return
+        self.proposals.add(proposal)
+        proposal.add_done_callback(partial(self._on_end, queue, batch.number))
+
+    def _on_end(self, queue: CommitQueue, number: int, proposal: asyncio.Future[Applied]) -> None:
+        """Answer the commits of a command."""
+        self.proposals.discard(proposal)
+        outcome = _results(proposal)
+        if self._stopped:
+            return
         now = self._now()
         results = queue.failed(number, outcome) if isinstance(outcome, FlyqError) else queue.done(number, outcome, now)
         self._expects_more = len(results) > 1  # their clients may commit again at once
@@ -146,5 +158,16 @@ class CommitDriver:
                 waiter.complete(result)
 
 
+def _results(proposal: asyncio.Future[Applied]) -> Any:
+    """Return the `results` of a finished command's reply, or a `FlyqError`."""
+    if proposal.cancelled():
+        return OutcomeUnknown(_NOT_CONFIRMED)
+    try:
+        outcome = proposal.result().result
+        return outcome.reply.unwrap()["results"] if isinstance(outcome, Outcome) else OutcomeUnknown(_NOT_CONFIRMED)
+    except FlyqError as error:
+        return error
+
+
 def _time_out(waiter: CommitWaiter) -> None:
-    waiter.complete(CommitResult(waiter, (), OutcomeUnknown(NOT_CONFIRMED)))
+    waiter.complete(CommitResult(waiter, (), OutcomeUnknown(_NOT_CONFIRMED)))

@@ -39,7 +39,7 @@ class Groups:
             image,
             clock,
             lambda: lease is None or lease.held(clock.monotonic()),
-            control_plane.consensus.propose,
+            control_plane.submit,
             offsets_retention_ms,
         )
         control_plane.add_listener(self._changed)

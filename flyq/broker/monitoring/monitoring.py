@@ -7,6 +7,7 @@ from concurrent.futures import Executor
 from functools import partial
 
 from flyq.broker.cluster.control_plane import ControlPlane
+from flyq.broker.cluster.metadata_watch import COMMIT_RECORDS, TRANSACTION_RECORDS
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.collectors import BrokerCollector
 from flyq.broker.monitoring.groups.dead_letters import DeadLetterMonitor
@@ -47,15 +48,15 @@ def start_monitoring(
 ) -> tuple[ProcessMonitor, GroupLag, GroupMetrics, DeadLetterMonitor]:
     """Start monitoring, and register all sources with `context.metrics`. The caller must stop the two monitors."""
     metrics = context.metrics.metrics
-    control_plane.add_listener(partial(_forget_deleted_topics, context.metrics))
+    control_plane.add_listener(partial(_forget_deleted_topics, context.metrics), ignores=COMMIT_RECORDS)
     monitor = ProcessMonitor(context.metrics, threads, registry, disk_reserve)
     monitor.start()
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context, retired_groups)
     group_metrics = GroupMetrics(context, lag, groups, by_topic=by_topic)
     dead_letters = DeadLetterMonitor(context, by_topic=by_topic)
-    control_plane.add_listener(lag.starts.changed)
-    control_plane.add_listener(lag.usage.changed)
+    control_plane.add_listener(lag.starts.changed, ignores=TRANSACTION_RECORDS)
+    control_plane.add_listener(lag.usage.changed, ignores=TRANSACTION_RECORDS)
     for prepare in (monitor.prepare, logs.prepare, lag.refresh, dead_letters.refresh):
         metrics.before_scrape(prepare)
     collector = BrokerCollector(context, registry, partitions, control_plane, health_facts, certificates)

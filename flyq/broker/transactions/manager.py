@@ -8,13 +8,15 @@ from typing import NamedTuple
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.cluster.disk_reserve_proposer import DiskReserveProposer
+from flyq.broker.cluster.metadata_watch import GROUP_RECORDS
 from flyq.broker.transactions.activity import TransactionActivity
 from flyq.broker.transactions.changes import TransactionChanges
+from flyq.broker.transactions.decisions import awaits_marker_from
 from flyq.broker.transactions.proposer import TransactionProposer
 from flyq.broker.transactions.timeout_driver import TimeoutDriver
 from flyq.host.clock import Clock
 from flyq.metadata.commands.commands import Command
-from flyq.metadata.commands.transaction_commands import ChangeTransactions, OperationResult
+from flyq.metadata.commands.transaction_commands import AddToTransaction, ChangeTransactions, OperationResult
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.raft.interfaces import Applied
@@ -37,20 +39,23 @@ class TransactionManager:
     Create the manager before the partitions, because their leaders use it to report replicated markers.
     """
 
-    def __init__(self, control_plane: ControlPlane, clock: Clock, make_room: Callable[[], bool]) -> None:
+    def __init__(
+        self, control_plane: ControlPlane, broker_id: int, clock: Clock, make_room: Callable[[], bool]
+    ) -> None:
+        self._broker_id = broker_id
         self._control_plane = control_plane
         self._clock = clock
         self._propose_standalone = DiskReserveProposer(control_plane.consensus, make_room)
-        self._proposer = TransactionProposer(self._commit, clock.wall_ms)
+        self._proposer = TransactionProposer(self._commit, clock.wall_ms, self._awaits_own_marker)
         self._timeouts: TimeoutDriver | None = None
         activity = TransactionActivity(clock.monotonic, control_plane.consensus.is_leader)
         self.transactions = Transactions(self._proposer, TransactionChanges(), activity)
-        control_plane.add_listener(self._changed)
+        control_plane.add_listener(self._changed, ignores=GROUP_RECORDS)
 
-    def start(self, broker_id: int, publish: Callable[[str], None]) -> None:
+    def start(self, publish: Callable[[str], None]) -> None:
         """Begin to enforce timeouts, once the broker has registered. See `TimeoutDriver` for `publish`."""
         image = self._control_plane.machine.image
-        self._timeouts = TimeoutDriver(broker_id, image, self._clock, self._proposer, publish)
+        self._timeouts = TimeoutDriver(self._broker_id, image, self._clock, self._proposer, publish)
         self._control_plane.add_listener(self._timeouts.changed)
 
     def propose(self, command: Command) -> None:
@@ -66,6 +71,9 @@ class TransactionManager:
         if consensus_until is None:
             return await self._propose_standalone(command)
         return await consensus_until(asyncio.get_running_loop().time() + COMMAND_SECONDS).propose(command)
+
+    def _awaits_own_marker(self, addition: AddToTransaction) -> bool:
+        return awaits_marker_from(self._control_plane.machine.image, addition, self._broker_id)
 
     def _changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         if after.transactions is not before.transactions:

@@ -93,7 +93,7 @@ class ClassicCoordinator:
 
     def __init__(self, broker_id: int, image: MetadataImage, moment: Moment, unique_id: Callable[[], bytes]) -> None:
         self._me = broker_id
-        self._image = image
+        self.image = image
         self._unique_id = unique_id
         self._entries: dict[bytes, _Entry] = {}
         self._unstored_bytes: Counter[bytes] = Counter()
@@ -202,7 +202,7 @@ class ClassicCoordinator:
 
     def check(self, group_id: bytes, moment: Moment) -> None:
         """Raise `NotCoordinator` or `LeaseExpired` unless this broker may respond to the group's members."""
-        if self._image.groups is None or self._partition(group_id).coordinator != self._me:
+        if self.image.groups is None or self._partition(group_id).coordinator != self._me:
             raise NotCoordinator
         if not moment.lease:
             raise LeaseExpired("the coordinator's lease has expired; retry")
@@ -236,7 +236,7 @@ class ClassicCoordinator:
 
     def metadata(self, image: MetadataImage, delta: GroupsDelta, moment: Moment) -> None:
         """Update the groups after the metadata has changed."""
-        self._image = image
+        self.image = image
         if image.groups is None:
             return
         partitions = image.groups.partitions
@@ -287,8 +287,8 @@ class ClassicCoordinator:
                 self._fail(entry, lambda _: NotAvailable("the group's state could not be stored in time"), moment)
 
     def _partition(self, group_id: bytes) -> OffsetsPartition:
-        assert self._image.groups is not None
-        return self._image.groups.partition_of(group_id)
+        assert self.image.groups is not None
+        return self.image.groups.partition_of(group_id)
 
     def _state(self, group_id: bytes) -> GroupState:
         return self._partition(group_id).groups.get(group_id) or GroupState()

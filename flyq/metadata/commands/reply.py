@@ -28,9 +28,8 @@ class Reply(msgspec.Struct, frozen=True):
 
     def unwrap(self) -> dict[str, Any]:
         """Return the payload, or raise the error."""
-        error = self.error()
-        if error is not None:
-            raise error
+        if self.code != OK_CODE:
+            raise error_from_code(self.code, self.message, self.details)
         return self.payload
 
 

@@ -16,12 +16,16 @@ from flyq.metadata.image.records import PartitionsChanged, Record, TopicDeleted
 from flyq.metadata.image.replay import replay_all
 from flyq.metadata.image.transaction_image import EMPTY, TransactionState
 
+_TOPIC_RECORDS = frozenset({TopicDeleted, PartitionsChanged})
+
 
 def follow_topics(image: MetadataImage, index: int, records: Sequence[Record]) -> tuple[Record, ...]:
     """Return the changes to transactions that follow from the metadata `records` of any command.
 
     Looking at the records, and not at the command, covers every way to start a recovery epoch.
     """
+    if _TOPIC_RECORDS.isdisjoint(map(type, records)):
+        return ()
     deleted = {record.topic_id for record in records if isinstance(record, TopicDeleted)}
     recovered = _recovered_partitions(image, records)
     if not deleted and not recovered:

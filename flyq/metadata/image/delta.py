@@ -40,6 +40,8 @@ class Delta(NamedTuple):
 
     def on_broker(self, broker_id: int) -> Delta:
         """Return only the changes to partitions of which this broker has or had a replica. `brokers` is unfiltered."""
+        if self is NO_DELTA:
+            return self
         return Delta(
             tuple(p for p in self.created if broker_id in p.partition.replicas),
             tuple(p for p in self.deleted if broker_id in p.partition.replicas),
@@ -174,18 +176,20 @@ def groups_delta(before: MetadataImage, after: MetadataImage, records: Sequence[
     old, new = before.groups.partitions if before.groups else (), after.groups.partitions
     if records is None:
         return GroupsDelta(_changed_coordinators(old, new), (), (), restored=True)
-    changed = [record for record in records if type(record) is GroupsChanged]
-    groups = [
-        (record.partition, group_id)
-        for record in changed
-        for group_id, state in record.groups
-        if state is None or not old or not state.differs_only_in_offsets(old[record.partition].groups.get(group_id))
-    ]
-    return GroupsDelta(
-        _changed_coordinators(old, new) if len(changed) < len(records) else (),
-        tuple(groups),
-        tuple([record for record in changed if record.written]),
-    )
+    coordinators: tuple[int, ...] | None = None
+    groups, appended = [], []
+    for record in records:
+        if type(record) is not GroupsChanged:
+            if coordinators is None:
+                coordinators = _changed_coordinators(old, new)
+            continue
+        if record.written:
+            appended.append(record)
+        for group_id, state in record.groups:
+            previous = old[record.partition].groups.get(group_id) if old else None
+            if state is None or not state.differs_only_in_offsets(previous):
+                groups.append((record.partition, group_id))
+    return GroupsDelta(coordinators or (), tuple(groups), tuple(appended))
 
 
 def _changed_coordinators(old: Sequence[OffsetsPartition], new: Sequence[OffsetsPartition]) -> tuple[int, ...]:

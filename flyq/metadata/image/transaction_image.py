@@ -140,8 +140,10 @@ class TransactionState(msgspec.Struct, frozen=True):
     @property
     def producer_ids(self) -> set[int]:
         """The current producer id, the producer id in `ended`, and those of decisions that still await a marker."""
-        ids = {self.producer_id, *(decision.producer_id for decision in self.unmarked.values())}
-        return ids if self.ended is None else ids | {self.ended.producer_id}
+        ids = {self.producer_id} if self.ended is None else {self.producer_id, self.ended.producer_id}
+        for decision in self.unmarked.values():
+            ids.add(decision.producer_id)
+        return ids
 
     @property
     def last_producer(self) -> LastProducer:
@@ -188,8 +190,10 @@ def transaction_cost(state: TransactionState | None) -> int:
     """Estimate the memory use of an id's open transaction and missing markers. A decision never increases it."""
     if state is None or not state.is_active:
         return 0
-    offsets = sum(pending_cost(key[0], pending.metadata) for key, pending in state.offsets.items())
-    return 1_000 + 250 * (len(state.partitions) + len(state.unmarked)) + offsets
+    cost = 1_000 + 250 * (len(state.partitions) + len(state.unmarked))
+    for key, pending in state.offsets.items():
+        cost += pending_cost(key[0], pending.metadata)
+    return cost
 
 
 def producer_number(producer_id: int) -> int:

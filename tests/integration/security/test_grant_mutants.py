@@ -24,7 +24,8 @@ pytestmark = [pytest.mark.heavy, pytest.mark.interpreted]
 
 def ignoring(*parts):
     """Return the edit with which a change of these parts of the metadata keeps the version."""
-    return Edit(image.MetadataImage._replace, "_IRRELEVANT_TO_ACCESS", f"_IRRELEVANT_TO_ACCESS | {set(parts)}")
+    keep_version = f"if changed.keys() <= {set(parts)}: image.access_version = self.access_version"
+    return Edit(image.MetadataImage._replace, "return image", f"{keep_version}\n        return image")
 
 
 def remembering(expression):

@@ -49,7 +49,7 @@ class Rig:
         control_plane = SimpleNamespace(machine=self, add_listener=self._add_listener)
         self.guards.start(self.registry, self.quotas, control_plane, self.facts)  # type: ignore[arg-type]
 
-    def _add_listener(self, listener: Any) -> None:
+    def _add_listener(self, listener: Any, ignores: Any) -> None:
         self.listener = listener
 
     def facts(self) -> HealthFacts:

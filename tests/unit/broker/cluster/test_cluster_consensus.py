@@ -54,7 +54,7 @@ class FakeNode:
         self._restored: list[Callable[[int], None]] = []
 
     def leader(self) -> int | None:
-        return self.leads
+        return self.leads if self.known.is_set() else None
 
     def is_leader(self) -> bool:
         return self.leads == self.node_id

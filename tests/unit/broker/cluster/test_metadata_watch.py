@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from msgspec.structs import replace
 
 from flyq.broker.cluster.metadata_watch import MetadataWatch
 from flyq.metadata.commands.commands import (
@@ -18,6 +19,7 @@ from flyq.metadata.commands.commands import (
 )
 from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import BackupRecorded, TopicCreated
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FlyqError
 from flyq.model.feature_levels import HIGHEST_LEVEL
@@ -147,3 +149,19 @@ def test_an_unknown_level_stops_the_node_before_subscribers_run() -> None:
     late.machine.image = other.machine.image
     with pytest.raises(NodeMustEnd):
         late.watch.started()
+
+
+def test_a_listener_misses_only_the_changes_that_have_nothing_but_ignored_records() -> None:
+    world, other, calls = World(), World(), []
+    world.watch.started()
+    world.watch.add_listener(lambda *_: calls.append(world.index), ignores=frozenset({TopicCreated}))
+    world.commit(register(1, 1))
+    world.commit(CreateTopic("a", 1, 1))
+    assert calls == [1]
+    created = world.machine.apply(3, encode_command(CreateTopic("b", 1, 1)))
+    world.index = 3
+    world.subscribers[0][0](3, replace(created, records=(*created.records, BackupRecorded(1))))
+    for incarnation in range(1, 6):
+        other.commit(register(1, incarnation))
+    world.install(other)
+    assert calls == [1, 3, 5]

@@ -14,7 +14,7 @@ from flyq.metadata.commands.commands import decode_command
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset, KafkaCommit, KafkaOffset
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.machine import Outcome
-from flyq.model.errors import BrokerShuttingDown, NotAvailable, OutcomeUnknown
+from flyq.model.errors import BrokerShuttingDown, NotAvailable, OutcomeUnknown, StorageFull
 from flyq.raft.interfaces import Applied
 from tests.support.clock import ManualClock
 
@@ -27,11 +27,7 @@ class Rig:
     def __init__(self):
         self.clock = Mock(wraps=ManualClock())
         self.commands = []
-        self._tasks = []
-        self.driver = CommitDriver(self.clock, self._propose, self._spawn)
-
-    def _spawn(self, work):
-        self._tasks.append(asyncio.create_task(work))
+        self.driver = CommitDriver(self.clock, self._propose)
 
     async def _propose(self, data):
         members = [commit.member for commit in decode_command(data).commits]
@@ -54,9 +50,7 @@ class Rig:
 
     async def close(self):
         self.driver.stop()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*self.driver.proposals, return_exceptions=True)
 
 
 @pytest.fixture
@@ -104,7 +98,7 @@ async def test_commits_that_wait_for_a_command_are_proposed_when_it_ends(rig):
     await iterations()
     assert rig.proposed == [[b"a"]]
     rig.apply(0)
-    await iterations(3)  # the first ends the command
+    await iterations(4)  # the first ends the command, and the second tells the driver
     assert rig.proposed == [[b"a"], [b"b"]]
 
 
@@ -169,3 +163,29 @@ async def test_a_stop_fails_the_pending_commits_and_refuses_new_ones(rig):
         await pending
     with pytest.raises(BrokerShuttingDown):
         rig.commit(b"b")
+
+
+async def test_a_command_that_is_refused_at_once_fails_only_its_commits():
+    rig = Rig()
+    rig.driver = CommitDriver(rig.clock, Mock(side_effect=[StorageFull(), applied := asyncio.Future()]))
+    with pytest.raises(StorageFull):
+        await rig.commit(b"a")
+    applied.set_result(Applied(INDEX, Outcome(Reply({"results": [[(0, INDEX)]]}), (), None, None)))
+    assert await rig.commit(b"a") == INDEX
+    assert not rig.driver.proposals
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_a_stop_gives_a_commit_in_flight_one_result(has_ended):
+    rig, proposal = Rig(), asyncio.Future()
+    rig.driver = CommitDriver(rig.clock, lambda data: proposal)
+    asyncio.get_running_loop().set_exception_handler(errors := Mock())
+    pending = rig.commit(b"a")
+    await iterations()
+    if has_ended:  # its callback runs only after the stop
+        proposal.set_result(Applied(INDEX, Outcome(Reply({"results": [[(0, INDEX)]]}), (), None, None)))
+    rig.driver.stop()
+    with pytest.raises(OutcomeUnknown, match="stopping"):
+        await pending
+    await iterations()
+    assert (proposal.cancelled(), rig.driver.proposals, errors.call_count) == (not has_ended, set(), 0)

@@ -12,6 +12,7 @@ from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.transactions.activity import TransactionActivity
 from flyq.broker.transactions.changes import TransactionChanges
+from flyq.broker.transactions.decisions import awaits_marker_from
 from flyq.broker.transactions.manager import Transactions
 from flyq.broker.transactions.proposer import TransactionProposer
 from flyq.metadata.commands.commands import Command
@@ -32,9 +33,13 @@ class Rig:
     def __init__(self, world: Any, metadata: Any) -> None:
         self.metadata = metadata
         self.holding = False
+        self.broker_id = -1
+        """The broker whose markers the proposer reports."""
         self.held: asyncio.Queue[asyncio.Future[FlyqError | None]] = asyncio.Queue()
         self.changes = TransactionChanges()
-        self.proposer = TransactionProposer(self._commit, lambda: 5_000)
+        self.proposer = TransactionProposer(
+            self._commit, lambda: 5_000, lambda addition: awaits_marker_from(metadata.image, addition, self.broker_id)
+        )
         self.quotas = Quotas()
         self.audited: list[Event] = []
         self.peer = Peer()

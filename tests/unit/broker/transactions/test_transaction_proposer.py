@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import msgspec
 import pytest
 
 from flyq.broker.transactions import proposer
@@ -20,6 +21,7 @@ from flyq.model.errors import (
     RequestTimedOut,
     UnknownTransactionalId,
 )
+from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_OFFSET_METADATA, MAX_TRANSACTION_OPERATIONS
 
 
@@ -134,3 +136,45 @@ async def test_stopping_fails_every_operation(rig: Any) -> None:
     errors = await asyncio.gather(*in_flight, queued, rig.proposer.submit(init(2)), return_exceptions=True)
     assert list(map(type, errors)) == [OutcomeUnknown, OutcomeUnknown, BrokerShuttingDown, BrokerShuttingDown]
     assert batch_sizes(rig) == []
+
+
+def after_a_transaction(rig: Any) -> AddToTransaction:
+    """Leave a marker for this broker to report, and return the next transaction's addition of that partition."""
+    metadata = rig.metadata
+    producer = metadata.end(metadata.begin())
+    rig.broker_id = metadata.image.partition(PartitionId(*metadata.keys[0])).leader
+    metadata.proposed.clear()
+    return AddToTransaction(*producer, metadata.keys[:1])
+
+
+def report(rig: Any) -> Any:
+    return rig.proposer.submit(*rig.metadata.reports(rig.metadata.transaction()))
+
+
+async def test_an_addition_shares_the_command_of_the_report_that_its_write_needs(rig: Any) -> None:
+    added = rig.proposer.submit(after_a_transaction(rig))
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert all(result.ok for result in await asyncio.gather(added, report(rig)))
+    assert batch_sizes(rig) == [2]
+
+
+@pytest.mark.parametrize("case", ["other leader", "other partition", "reported", "report in flight", "no report"])
+async def test_an_addition_does_not_wait_for_a_report_that_will_not_come(rig: Any, case: str, monkeypatch) -> None:
+    addition = after_a_transaction(rig)
+    if case == "other leader":
+        rig.broker_id += 1
+    elif case == "other partition":
+        addition = msgspec.structs.replace(addition, partitions=rig.metadata.keys[1:2])
+    elif case == "reported":
+        await report(rig)
+    elif case == "report in flight":
+        rig.holding = True
+        reported = report(rig)
+        await rig.held.get()
+        rig.holding = False
+        reported.cancel()
+    else:
+        monkeypatch.setattr(proposer, "BUSY_LINGER_SECONDS", 0.001)
+    async with asyncio.timeout(30):
+        assert (await rig.proposer.submit(addition)).ok
