@@ -30,6 +30,8 @@ from tests.support.kafka.listener import RawClient, raw_client
 from tests.support.kafka.requests import NOW, batch, produced
 
 VALUE = bytes(600)
+_SIZE_SIGMA = 0.4
+"""Nine of ten native values have between 310 and 1,160 bytes, so that few requests are equal."""
 _PRODUCE_VERSION, _COMMIT_VERSION = 9, 8
 
 
@@ -196,7 +198,8 @@ class NativeWaves(Waves):
             offsets = [offset.OffsetCommitPartition(self._topic_id, partition, number, previous=previous)]
             commit = offset.OffsetCommitRequest(b"bench-%d" % client, b"bench", 0, self._waves, offsets)
             return apis.OFFSET_COMMIT, commit, []
-        data = encode_batch([NOW], [b"k"], [VALUE], producer=(client, 0, number))
+        value = bytes(round(len(VALUE) * self._random.lognormvariate(0, _SIZE_SIGMA)))
+        data = encode_batch([NOW], [b"k"], [value], producer=(client, 0, number))
         return apis.PRODUCE, core.ProduceRequest([core.ProducePartition(self._topic_id, partition, len(data))]), [data]
 
     async def run(self) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import time
 from collections.abc import Sequence
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack
 
 from msgspec.structs import replace
 
@@ -29,6 +29,7 @@ from bench.headline.plan import Row
 from bench.options import Options
 from bench.process import CompilerClock, count_sockets, cpu_seconds, memory_mib, one_core_each
 from bench.stats import latency_ms
+from bench.systems.kafka import Kafka
 from bench.systems.system import System
 
 _INPUT = {"replay": (30_000, 10_000), "commit": (24_000, 16)}
@@ -69,7 +70,11 @@ async def write_input(row: Row, topic: Topic, options: Options) -> None:
 
 async def measure_workload(row: Row, topic: Topic, options: Options) -> Sample:
     """Run a row's clients once. Raises `RuntimeError` if one fails or the topic's record count differs from theirs."""
-    with one_core_each(topic.brokers.pids) if row.setup.pinned else nullcontext():
+    async with AsyncExitStack() as stack:
+        if row.setup.pinned:
+            stack.enter_context(one_core_each(topic.brokers.pids))
+        if isinstance(topic.brokers, Kafka) and row.setup.durability == "fsync":
+            await stack.enter_async_context(topic.brokers.flushing_all_topics())
         if row.action.startswith("quiet"):
             return await _measure_quiet_topic(row, topic, options)
         return await _measure_one_topic(row, topic, options)

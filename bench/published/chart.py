@@ -40,7 +40,11 @@ def _bar(comparison: Comparison, y: int, position: Callable[[float], float]) -> 
 
 def draw(results: Results) -> str:
     """Return an SVG image with a bar for each line that compares two systems."""
-    sections = [section for section in SECTIONS if section.other]
+    sections = [
+        section._replace(lines=tuple(line for line in section.lines if results.has(line.rows)))
+        for section in SECTIONS
+        if section.other
+    ]
     comparisons = {line: compare(results, line) for section in sections for line in section.lines}
     ends = [math.log2(end) for each in comparisons.values() for end in (each.low, each.high)]
     first, last = math.floor(min([-2, *ends])), math.ceil(max([2, *ends]))

@@ -14,7 +14,7 @@ from bench.headline.report import cell
 from bench.published import plan
 from bench.published.chart import draw
 from bench.published.comparison import compare
-from bench.published.plan import LINES, ROWS, SECTIONS, Line, Section
+from bench.published.plan import LINES, NEW_ROWS, ROWS, SECTIONS, Line, Section
 from bench.published.results import Results
 from bench.source_tree import ROOT
 from bench.table import markdown_table, text_table
@@ -27,7 +27,7 @@ _UNITS = report.UNITS | {"rate": "/s", "kill": " ms", "pause": " ms", "planned":
 def load(path: Path = RESULTS_FILE) -> Results:
     """Read results for publication. Raises `ValueError` if they are refused."""
     results = msgspec.json.decode(path.read_bytes(), type=Results)
-    if reasons := results.refusals(ROWS):
+    if reasons := results.refusals(row for row in ROWS if row not in NEW_ROWS or str(row) in results.runs):
         raise ValueError(f"{path.name} cannot be published: {'; '.join(reasons)}")
     return results
 
@@ -49,7 +49,8 @@ def _cells(results: Results, line: Line, spread: bool) -> list[str]:
 
 def table(section: Section, results: Results) -> str:
     header = ["Workload", "FlyQ", *((section.other, "FlyQ compared") if section.other else ())]
-    return markdown_table(header, [[line.label, *_cells(results, line, True)] for line in section.lines], {1, 2})
+    lines = [line for line in section.lines if results.has(line.rows)]
+    return markdown_table(header, [[line.label, *_cells(results, line, True)] for line in lines], {1, 2})
 
 
 def terminal_table(results: Results, lines: Sequence[Line]) -> str:

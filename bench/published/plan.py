@@ -87,6 +87,12 @@ def _with_defaults(label: str, action: str, headline: str = "") -> Line:
     return Line(label, _fleet(action, _ONE_FSYNC), _fleet(action, _ONE)._replace(system="kafka"), headline=headline)
 
 
+def _both_flush(label: str, action: str) -> Line:
+    """Compare one broker of each system at equal durability. FlyQ flushes a commit whatever its topic's policy."""
+    own = _fleet(action, _ONE if action.startswith("commit") else _ONE_FSYNC)
+    return Line(f"{label} with fsync", own, _fleet(action, _ONE_FSYNC)._replace(system="kafka"))
+
+
 def _by_flush_time(label: str, action: str, on_own_disk: Setup) -> tuple[Line, ...]:
     setups = on_own_disk, *(Setup(1, "fsync", disk=disk) for disk in (disks.FLUSH_2_MS, disks.FLUSH_8_MS))
     return tuple(Line(label, _fleet(action, setup)) for setup in setups)
@@ -150,8 +156,9 @@ _PRODUCERS, _COMMITS = "100 producers, one record at a time", "50 groups committ
 MANY_PRODUCERS = _on_both(_PRODUCERS, _fleet("produce-100", _ONE), headline=_PRODUCERS)
 _SMALL_CLIENTS = (
     MANY_PRODUCERS,
-    _on_both("100 producers with fsync", _fleet("produce-100", _ONE_FSYNC)),
+    _both_flush("100 producers", "produce-100"),
     _on_both(_COMMITS, _fleet("commit-50", _ONE), headline=f"{_COMMITS} (only FlyQ flushes them)"),
+    _both_flush(_COMMITS, "commit-50"),
     _on_both("4 readers replaying 10 kB records", _fleet("replay-4", _ONE)),
     _on_both("Delivery time to 20 groups, median", _fleet("follow-20-500", _ONE), "p50"),
 )
@@ -160,10 +167,14 @@ _FEW_CLIENTS = (
     _with_defaults(
         "One producer (only FlyQ flushes)", "produce-1", "One producer, one record at a time (only FlyQ flushes)"
     ),
+    _both_flush("One producer", "produce-1"),
     _on_both("12 producers", _fleet("produce-12", _ONE)),
     _with_defaults("12 producers (only FlyQ flushes)", "produce-12"),
-    _on_both("One group committing offsets", _fleet("commit-1", _ONE)),
-    _on_both("8 groups committing offsets", _fleet("commit-8", _ONE)),
+    _both_flush("12 producers", "produce-12"),
+    _on_both("One group committing offsets (only FlyQ flushes)", _fleet("commit-1", _ONE)),
+    _both_flush("One group committing offsets", "commit-1"),
+    _on_both("8 groups committing offsets (only FlyQ flushes)", _fleet("commit-8", _ONE)),
+    _both_flush("8 groups committing offsets", "commit-8"),
 )
 _PINNED = (
     _on_both(_PRODUCERS, _fleet("produce-100", Setup(pinned=True))),
@@ -265,6 +276,11 @@ LINES = (
     *(line for workload in SIZING for line in workload),
 )
 ROWS = tuple(dict.fromkeys(row for line in LINES for row in line.rows))
+NEW_ROWS = tuple(
+    _fleet(action, _ONE_FSYNC)._replace(system="kafka")
+    for action in ("produce-1", "produce-12", "commit-1", "commit-8", "commit-50")
+)
+"""The rows that were added after the published run. The manual leaves out their lines until a run has them."""
 
 
 def _rows_of(*lines: Line) -> tuple[Row, ...]:
@@ -289,12 +305,12 @@ STAGES = (
         # Workloads with many requests come first, because they warm up the code that all requests share.
         Group(_rows("1n-os", "produce-100"), 135, warm_up=35, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n-fsync", "produce-100"), 50, warm_up=6),
-        Group(_rows("1n", "commit-50"), 105, warm_up=15, seconds=_HEADLINE_SECONDS),
+        Group(_rows("1n", "commit-50"), 150, warm_up=15, seconds=_HEADLINE_SECONDS),
         *(Group(line.rows, 25, warm_up=4, seconds=2) for line in _PINNED),
-        Group(_rows("1n", "produce-1"), 100, warm_up=15, seconds=_HEADLINE_SECONDS),
-        Group(_rows("1n", "produce-12"), 35, warm_up=4, seconds=2),
-        Group(_rows("1n", "commit-1"), 25, warm_up=4, seconds=2),
-        Group(_rows("1n", "commit-8"), 25, warm_up=4, seconds=2),
+        Group(_rows("1n", "produce-1"), 145, warm_up=15, seconds=_HEADLINE_SECONDS),
+        Group(_rows("1n", "produce-12"), 60, warm_up=8, seconds=2),
+        Group(_rows("1n", "commit-1"), 50, warm_up=10, seconds=2),
+        Group(_rows("1n", "commit-8"), 50, warm_up=10, seconds=2),
         Group(_rows("1n", "follow-20-500"), 40, warm_up=15, seconds=2),
         Group(_rows("1n", "replay-4"), 40, warm_up=8, seconds=2),
         Group(_rows("1n", "paced-end-to-end"), 40, warm_up=8),

@@ -73,6 +73,9 @@ class Results(msgspec.Struct, omit_defaults=True):
     def add(self, row: Row, run: Run) -> None:
         self.runs.setdefault(str(row), []).append(run)
 
+    def has(self, rows: Iterable[Row]) -> bool:
+        return all(str(row) in self.runs for row in rows)
+
     def is_first_warm_run(self, row: Row, sample: Sample) -> bool:
         """Whether the JVMs were compiling until this run, which may therefore be only a pause in their work."""
         runs = self.runs.get(str(row))

@@ -7,6 +7,7 @@ import base64
 import importlib.metadata
 import os
 import threading
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
@@ -114,6 +115,33 @@ class Kafka(System):
 
         await asyncio.to_thread(create)
         await self._wait_for_leaders(topic)
+
+    @asynccontextmanager
+    async def flushing_all_topics(self) -> AsyncIterator[None]:
+        """Set `log.flush.interval.messages=1` in the block, so that offset commits are flushed too.
+
+        The setting is changed on the running brokers, because new JVMs would need another warm-up.
+        """
+        await asyncio.to_thread(self._set_flushing, True)
+        try:
+            yield
+        finally:
+            await asyncio.to_thread(self._set_flushing, False)
+
+    def _set_flushing(self, is_on: bool) -> None:
+        from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
+
+        admin, name = self._admin(), "log.flush.interval.messages"
+        operation = AlterConfigOpType.SET if is_on else AlterConfigOpType.DELETE
+        change = [ConfigEntry(name, "1" if is_on else None, incremental_operation=operation)]
+        for node in range(1, self.nodes + 1):
+            broker = ConfigResource(ResourceType.BROKER, str(node), incremental_configs=change)
+            admin.incremental_alter_configs([broker])[broker].result(_TIMEOUT_SECONDS)
+            deadline = time.monotonic() + _TIMEOUT_SECONDS
+            while (admin.describe_configs([broker])[broker].result(_TIMEOUT_SECONDS)[name].value == "1") != is_on:
+                if time.monotonic() > deadline:
+                    raise RuntimeError(f"Kafka's broker {node} has not applied the change of {name}")
+                time.sleep(RETRY_SECONDS)
 
     async def _wait_for_leaders(self, topic: Topic) -> None:
         from confluent_kafka import KafkaException

@@ -28,6 +28,7 @@ from bench.published.plan import (
     LINES,
     MANY_PRODUCERS,
     MANY_PRODUCERS_ON_PLAIN_INSTALL,
+    NEW_ROWS,
     ROWS,
     SECTIONS,
     SIZING,
@@ -157,7 +158,7 @@ def test_each_row_of_the_readme_can_be_repeated_by_its_label(capsys: pytest.Capt
 def test_selected_rows_with_one_label_are_told_apart_by_their_table(capsys: pytest.CaptureFixture[str]) -> None:
     command.show(make_whole_run({}), command.rows_of(command.select_stages(["50 groups"])))
     tables = [re.split("  +", line)[0] for line in capsys.readouterr().out.splitlines()[2:]]
-    assert tables == ["Many small clients", "A plain install", "Sizing"]
+    assert tables == ["Many small clients", "Many small clients", "A plain install", "Sizing"]
 
 
 def test_a_selected_row_that_lacks_runs_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
@@ -303,3 +304,13 @@ def test_the_chart_draws_a_loss_as_large_as_the_same_gain() -> None:
     [loss] = re.findall(r'width="(\S+)" height="14" class="worse"', draw(make_whole_run({OWN: [1] * 3})))
     [gain] = re.findall(r'width="(\S+)" height="14" class="better"', draw(make_whole_run({OWN: [49] * 3})))
     assert math.isclose(float(loss), float(gain)) and float(loss) > 0
+
+
+def test_the_manual_leaves_out_only_new_rows_that_have_no_run(tmp_path) -> None:
+    results, path = make_whole_run({}), tmp_path / "results.json"
+    section = next(section for section in SECTIONS if any(NEW_ROWS[0] in line.rows for line in section.lines))
+    whole = page.table(section, results).splitlines()
+    del results.runs[str(NEW_ROWS[0])]
+    path.write_bytes(msgspec.json.encode(results))
+    assert len(page.table(section, page.load(path)).splitlines()) == len(whole) - 1
+    assert results.refusals(ROWS)  # a new run must have every row
