@@ -5,7 +5,7 @@
 #   make test-all         every test and check                                   PART=ci, 1, 2 or 3
 #   make release-check    CI, all releases' data, upgrades, simulations, chaos   SEED= FLYQ_TEST_PRIVILEGED=1
 #   make test-arm         test on aarch64 under QEMU; installing it needs root   FLYQ_TEST_PRIVILEGED=1
-#   make lint             ruff, mypy and the import contracts
+#   make lint             ruff, mypy, the import contracts, and Deno for the dashboard's script
 #   make docs             build the manual in build/manual; any warning fails
 #   make release          build and check the sdist, wheels, chart and image     PYTHONS="python3.12 ..." ARGS=--help
 #   make kafka-compat     compare with Kafka; needs a JDK, Maven, Go and Node.js ARGS=--help
@@ -62,6 +62,7 @@ CUTS ?= 50
 ROUNDS ?= 50
 TIERS ?= fast
 LINTED := flyq tests bench deploy examples tools
+DENO := DENO_NO_UPDATE_CHECK=1 $(VENV)/bin/deno
 
 # Installing also compiles the accelerator, where a C compiler exists.
 BUILD_INPUTS := $(VENV)/.installed-build $(shell find flyq -name '*.pyx' -o -name '*.px[di]')
@@ -125,6 +126,8 @@ test-arm: $(VENV)/.installed-test
 lint: $(VENV)/.installed-test
 	$(PY) -m ruff check $(LINTED)
 	$(PY) -m ruff format --check $(LINTED)
+	$(DENO) lint --quiet
+	$(DENO) fmt --check
 	$(PY) -m mypy
 	$(VENV)/bin/lint-imports --no-cache
 
