@@ -59,7 +59,13 @@ function onHealth(response) {
 }
 
 /** Decode a URL segment. A group ID may not be valid UTF-8; it then stays percent-encoded. */
-const decoded = (part) => { try { return decodeURIComponent(part); } catch { return part; } };
+const decoded = (part) => {
+  try {
+    return decodeURIComponent(part);
+  } catch {
+    return part;
+  }
+};
 
 function parseLocation() {
   const [path, query] = location.hash.replace(/^#\/?/, "").split(/\?(.*)/);
@@ -68,7 +74,10 @@ function parseLocation() {
 
 function markInNavigation(path) {
   for (const entry of document.querySelectorAll("#nav a")) {
-    if (entry.dataset.page !== path) { entry.removeAttribute("aria-current"); continue; }
+    if (entry.dataset.page !== path) {
+      entry.removeAttribute("aria-current");
+      continue;
+    }
     entry.setAttribute("aria-current", "page");
     entry.parentNode.scrollLeft = entry.offsetLeft - entry.parentNode.clientWidth / 3;
   }
@@ -86,37 +95,78 @@ function show() {
   scrollTo(0, 0);
   if (navigated) main.focus({ preventScroll: true });
   setChildren(page.hiddenNote, hiddenNote(view.needsCluster ? ["cluster"] : view.lists ?? []));
-  if (view.needsCluster && hidden.has("cluster")) page.head(route.title); else page.run(() => view.show(current));
+  if (view.needsCluster && hidden.has("cluster")) page.head(route.title);
+  else page.run(() => view.show(current));
   // A page without live data of its own still needs to notice that the broker has stopped responding.
   if (!page.live.subscriptions.length) page.follow({}, 2);
   showAge(page);
 }
 
 function themeSwitch() {
-  const dark = () => (document.documentElement.dataset.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light")) === "dark";
+  const dark = () =>
+    (document.documentElement.dataset.theme ??
+      (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light")) === "dark";
   const label = () => (dark() ? "Light" : "Dark");
-  const button = h("button", { type: "button", class: "plain", title: "Switch theme", on: { click: () => {
-    const next = dark() ? "light" : "dark";
-    document.documentElement.dataset.theme = next;
-    try { localStorage.setItem("flyq-theme", next); } catch { /* it lasts as long as the page */ }
-    setChildren(button, label());
-  } } }, label());
+  const button = h("button", {
+    type: "button",
+    class: "plain",
+    title: "Switch theme",
+    on: {
+      click: () => {
+        const next = dark() ? "light" : "dark";
+        document.documentElement.dataset.theme = next;
+        try {
+          localStorage.setItem("flyq-theme", next);
+        } catch { /* it lasts as long as the page */ }
+        setChildren(button, label());
+      },
+    },
+  }, label());
   return button;
 }
 
 addEventListener("keydown", (event) => {
-  if (event.key === "Escape" && page?.onEscape) { event.preventDefault(); page.onEscape(); return; }
-  const first = event.key === "ArrowDown" && event.target.closest("input[type=search]") && main.querySelector("tbody a, tbody button");
-  if (first) { event.preventDefault(); first.focus(); return; }
-  if (event.key !== "/" || event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, textarea")) return;
+  if (event.key === "Escape" && page?.onEscape) {
+    event.preventDefault();
+    page.onEscape();
+    return;
+  }
+  const first = event.key === "ArrowDown" && event.target.closest("input[type=search]") &&
+    main.querySelector("tbody a, tbody button");
+  if (first) {
+    event.preventDefault();
+    first.focus();
+    return;
+  }
+  if (
+    event.key !== "/" || event.ctrlKey || event.metaKey || event.altKey ||
+    event.target.closest("input, select, textarea")
+  ) return;
   const search = main.querySelector("input[type=search]");
-  if (search) { event.preventDefault(); search.focus(); search.select(); }
+  if (search) {
+    event.preventDefault();
+    search.focus();
+    search.select();
+  }
 });
 
-document.querySelector(".skip").addEventListener("click", (event) => { event.preventDefault(); main.focus(); });
-document.getElementById("nav").append(...PAGES.map(({ path, title }) => h("a", { href: `#/${path}`, "data-page": path }, title, path === "" && problemBadge)));
-document.getElementById("foot").append(sessionLine, h("div", { class: "who" }, location.host), h("div", { class: "line" }, connectionState, themeSwitch()));
+document.querySelector(".skip").addEventListener("click", (event) => {
+  event.preventDefault();
+  main.focus();
+});
+document.getElementById("nav").append(
+  ...PAGES.map(({ path, title }) =>
+    h("a", { href: `#/${path}`, "data-page": path }, title, path === "" && problemBadge)
+  ),
+);
+document.getElementById("foot").append(
+  sessionLine,
+  h("div", { class: "who" }, location.host),
+  h("div", { class: "line" }, connectionState, themeSwitch()),
+);
 await watchSession();
 addEventListener("hashchange", show);
 show();
-setInterval(() => { if (!document.hidden) showAge(page); }, 500);
+setInterval(() => {
+  if (!document.hidden) showAge(page);
+}, 500);

@@ -15,7 +15,11 @@ export function toBytes(value) {
 
 /** Decode UTF-8. Return null if the bytes are not valid UTF-8. */
 export function asText(bytes) {
-  try { return strictDecoder.decode(bytes); } catch { return null; }
+  try {
+    return strictDecoder.decode(bytes);
+  } catch {
+    return null;
+  }
 }
 
 export const hexPairs = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
@@ -51,7 +55,11 @@ export function readable(text) {
 export function asJson(bytes) {
   const text = asText(bytes);
   if (text === null || !/^\s*[[{"\d-tfn]/.test(text)) return null;
-  try { JSON.parse(text); } catch { return null; }
+  try {
+    JSON.parse(text);
+  } catch {
+    return null;
+  }
   return indent(readable(text));
 }
 
@@ -62,8 +70,17 @@ function indent(text) {
   const tokens = text.match(/"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s[\]{},:"]+/g) ?? [];
   return tokens.map((token, position) => {
     const next = tokens[position + 1];
-    if (token === "{" || token === "[") { if (next === "}" || next === "]") return token; depth += 1; return token + line(); }
-    if (token === "}" || token === "]") { const before = tokens[position - 1]; if (before === "{" || before === "[") return token; depth -= 1; return line() + token; }
+    if (token === "{" || token === "[") {
+      if (next === "}" || next === "]") return token;
+      depth += 1;
+      return token + line();
+    }
+    if (token === "}" || token === "]") {
+      const before = tokens[position - 1];
+      if (before === "{" || before === "[") return token;
+      depth -= 1;
+      return line() + token;
+    }
     if (token === ",") return token + line();
     return token === ":" ? ": " : token;
   }).join("");
@@ -77,7 +94,11 @@ export function asHex(bytes, maxBytes = 16 * 1024) {
     const hex = row.map((byte) => byte.toString(16).padStart(2, "0"));
     const left = hex.slice(0, 8).join(" ").padEnd(23);
     const right = hex.slice(8).join(" ").padEnd(23);
-    lines.push(`${position.toString(16).padStart(6, "0")}  ${left}  ${right}  ${row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "\u00b7")).join("")}`);
+    lines.push(
+      `${position.toString(16).padStart(6, "0")}  ${left}  ${right}  ${
+        row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "\u00b7")).join("")
+      }`,
+    );
   }
   if (bytes.length > maxBytes) lines.push(`... ${bytes.length - maxBytes} more bytes`);
   return lines.join("\n");
@@ -89,7 +110,9 @@ export function asCbor(bytes) {
     const reader = new Reader(bytes);
     const text = reader.item(0);
     return reader.position === bytes.length ? text : null;
-  } catch { return null; }
+  } catch {
+    return null;
+  }
 }
 
 class Reader {
@@ -129,7 +152,9 @@ class Reader {
     if (major === 1) return String(-1n - BigInt(value));
     if (major === 2 || major === 3) return this.string(major, value, depth);
     if (major === 4) return this.sequence(value, depth, "[", "]", () => this.item(depth + 1));
-    if (major === 5) return this.sequence(value, depth, "{", "}", () => `${this.item(depth + 1)}: ${this.item(depth + 1)}`);
+    if (major === 5) {
+      return this.sequence(value, depth, "{", "}", () => `${this.item(depth + 1)}: ${this.item(depth + 1)}`);
+    }
     return `${value}(${this.item(depth + 1)})`;
   }
 
@@ -154,9 +179,18 @@ class Reader {
     if (info < 24) return ["false", "true", "null", "undefined"][info - 20];
     const start = this.position;
     if (info === 24) return `simple(${this.take(1)[0]})`;
-    if (info === 25) { this.take(2); return String(decodeFloat16(this.view.getUint16(start))); }
-    if (info === 26) { this.take(4); return String(this.view.getFloat32(start)); }
-    if (info === 27) { this.take(8); return String(this.view.getFloat64(start)); }
+    if (info === 25) {
+      this.take(2);
+      return String(decodeFloat16(this.view.getUint16(start)));
+    }
+    if (info === 26) {
+      this.take(4);
+      return String(this.view.getFloat32(start));
+    }
+    if (info === 27) {
+      this.take(8);
+      return String(this.view.getFloat64(start));
+    }
     throw new RangeError("unexpected break");
   }
 }

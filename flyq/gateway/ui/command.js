@@ -5,19 +5,32 @@ export const quoted = (text) => {
   const word = String(text);
   if (/^(?!=)[\w@%+=:,./-]+$/.test(word)) return word; // zsh expands a leading "="
   if (!/[\u0000-\u001f\u007f]/.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
-  const escaped = word.replace(/['\\\u0000-\u001f\u007f]/g, (char) => (char === "'" || char === "\\" ? `\\${char}` : `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`));
+  const escaped = word.replace(
+    /['\\\u0000-\u001f\u007f]/g,
+    (char) => (char === "'" || char === "\\" ? `\\${char}` : `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`),
+  );
   return `$'${escaped}'`;
 };
 
 /** Build a command for a topic. An option set to `true` is a flag; empty options are omitted. */
 export function flyq(name, topic, options = {}, ...more) {
-  const given = Object.entries(options).filter(([, value]) => value !== "" && value !== null && value !== undefined && value !== false);
-  const flags = [...given.map(([name, value]) => (value === true ? name : `${name} ${quoted(value)}`)), ...bootstrapOption()];
+  const given = Object.entries(options).filter(([, value]) =>
+    value !== "" && value !== null && value !== undefined && value !== false
+  );
+  const flags = [
+    ...given.map(([name, value]) => (value === true ? name : `${name} ${quoted(value)}`)),
+    ...bootstrapOption(),
+  ];
   const operands = [topic, ...more].map(quoted);
-  return [`flyq ${name}`, ...(topic.startsWith("-") ? [...flags, "--", ...operands] : [...operands, ...flags])].join(" ");
+  return [`flyq ${name}`, ...(topic.startsWith("-") ? [...flags, "--", ...operands] : [...operands, ...flags])].join(
+    " ",
+  );
 }
 
-const bootstrapOption = () => (location.host === "localhost:7171" || location.host === "127.0.0.1:7171" ? [] : [`-b ${quoted(location.host)}`]);
+const bootstrapOption =
+  () => (location.host === "localhost:7171" || location.host === "127.0.0.1:7171"
+    ? []
+    : [`-b ${quoted(location.host)}`]);
 
 /** Build the command that aborts a transaction, from its percent-encoded ID. The CLI reads `\xNN` as a byte. */
 export function abortCommand(encodedId) {

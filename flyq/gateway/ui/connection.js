@@ -17,13 +17,23 @@ export function showConnection(state) {
   connectionState.className = `state ${on ? "ok" : "warn"}`;
   setChildren(connectionState, state);
   lostAt = on ? null : lostAt ?? Date.now();
-  if (on) get("/v1/brokers").then((response) => { ({ brokers } = response); }, () => {});
+  if (on) {
+    get("/v1/brokers").then((response) => {
+      ({ brokers } = response);
+    }, () => {});
+  }
 }
 
 function otherDashboards() {
   const others = brokers.filter((broker) => `${broker.host}:${broker.port}` !== location.host && broker.port);
-  const link = (broker) => h("a", { href: `${location.protocol}//${broker.host}:${broker.port}/ui/${location.hash}` }, `broker ${broker.broker_id}`);
-  return others.length > 0 && [" Open the dashboard on ", others.map((broker, index) => [index > 0 && " or ", link(broker)]), "."];
+  const link = (broker) =>
+    h(
+      "a",
+      { href: `${location.protocol}//${broker.host}:${broker.port}/ui/${location.hash}` },
+      `broker ${broker.broker_id}`,
+    );
+  return others.length > 0 &&
+    [" Open the dashboard on ", others.map((broker, index) => [index > 0 && " or ", link(broker)]), "."];
 }
 
 /** If the page's data is old, say since when. If the broker is unreachable, also link to the other brokers. */
@@ -31,8 +41,17 @@ export function showAge(page) {
   const isUnreachable = lostAt !== null && Date.now() - lostAt > GRACE_MS;
   page.checkAge(isUnreachable);
   staleNotice.hidden = !page.isStale;
-  setChildren(staleNotice, page.isStale && h("p", { class: "notice bad", role: "alert" },
-    isUnreachable && `The broker at ${location.host} is not responding. `,
-    `The current state is unknown${page.updatedAt ? `; the last update was at ${formatTime(page.updatedAt)}` : ""}.`,
-    isUnreachable && otherDashboards()));
+  setChildren(
+    staleNotice,
+    page.isStale &&
+      h(
+        "p",
+        { class: "notice bad", role: "alert" },
+        isUnreachable && `The broker at ${location.host} is not responding. `,
+        `The current state is unknown${
+          page.updatedAt ? `; the last update was at ${formatTime(page.updatedAt)}` : ""
+        }.`,
+        isUnreachable && otherDashboards(),
+      ),
+  );
 }

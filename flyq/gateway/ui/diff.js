@@ -22,12 +22,22 @@ function align(before, after) {
   if (before.length * after.length <= MAX_PAIRS) {
     const common = Array.from({ length: before.length + 1 }, () => new Uint16Array(after.length + 1));
     for (let a = before.length - 1; a >= 0; a -= 1) {
-      for (let b = after.length - 1; b >= 0; b -= 1) common[a][b] = before[a] === after[b] ? common[a + 1][b + 1] + 1 : Math.max(common[a + 1][b], common[a][b + 1]);
+      for (let b = after.length - 1; b >= 0; b -= 1) {
+        common[a][b] = before[a] === after[b] ? common[a + 1][b + 1] + 1 : Math.max(common[a + 1][b], common[a][b + 1]);
+      }
     }
     while (i < before.length && j < after.length) {
-      if (before[i] === after[j]) { lines.push([" ", before[i]]); i += 1; j += 1; }
-      else if (common[i + 1][j] >= common[i][j + 1]) { lines.push(["-", before[i]]); i += 1; }
-      else { lines.push(["+", after[j]]); j += 1; }
+      if (before[i] === after[j]) {
+        lines.push([" ", before[i]]);
+        i += 1;
+        j += 1;
+      } else if (common[i + 1][j] >= common[i][j + 1]) {
+        lines.push(["-", before[i]]);
+        i += 1;
+      } else {
+        lines.push(["+", after[j]]);
+        j += 1;
+      }
     }
   }
   return [...lines, ...marked("-", before.slice(i)), ...marked("+", after.slice(j))];

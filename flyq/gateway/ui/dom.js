@@ -14,8 +14,10 @@ const escapeCharacter = (char) => {
 export const visibleText = (text) => String(text).replace(INVISIBLE, escapeCharacter);
 
 /** Undo `visibleText`, for text that was copied from the page. */
-export const storedText = (text) => text.replace(/[\u2400-\u241f\u2421]|\u27e8U\+([0-9A-F]{4})\u27e9/g, (escape, code) => (
-  String.fromCharCode(code ? parseInt(code, 16) : escape === "\u2421" ? 0x7f : escape.charCodeAt(0) - 0x2400)));
+export const storedText = (text) =>
+  text.replace(/[\u2400-\u241f\u2421]|\u27e8U\+([0-9A-F]{4})\u27e9/g, (escape, code) => (
+    String.fromCharCode(code ? parseInt(code, 16) : escape === "\u2421" ? 0x7f : escape.charCodeAt(0) - 0x2400)
+  ));
 
 /** The elements that have a listener, or contain one that has. */
 const interactive = new WeakSet();
@@ -35,8 +37,9 @@ export function h(tag, props = {}, ...children) {
   if (props.on) interactive.add(element);
   for (const [name, value] of Object.entries(props)) {
     if (value === null || value === undefined || value === false) continue;
-    if (name === "on") for (const [event, listener] of Object.entries(value)) element.addEventListener(event, listener);
-    else if (name === "class") element.className = value;
+    if (name === "on") {
+      for (const [event, listener] of Object.entries(value)) element.addEventListener(event, listener);
+    } else if (name === "class") element.className = value;
     else if (name in element && !name.includes("-")) element[name] = value;
     else element.setAttribute(name, value === true ? "" : visibleText(value));
   }
@@ -44,7 +47,8 @@ export function h(tag, props = {}, ...children) {
 }
 
 /** Let a name, such as a task's path, wrap after its dots and underscores. */
-export const breakable = (name) => name.split(/(?<=[._])/).flatMap((part, index) => (index ? [h("wbr"), part] : [part]));
+export const breakable = (name) =>
+  name.split(/(?<=[._])/).flatMap((part, index) => (index ? [h("wbr"), part] : [part]));
 
 /** Create an SVG element. */
 export function svg(tag, attributes = {}, ...children) {
@@ -67,8 +71,9 @@ function update(element, source) {
     if (!old) element.append(node);
     else if (old.isEqualNode(node)) return;
     else if (old instanceof Text && node instanceof Text) updateText(old, node.data);
-    else if (!interactive.has(old) && !interactive.has(node) && old.cloneNode().isEqualNode(node.cloneNode())) update(old, node);
-    else old.replaceWith(node);
+    else if (!interactive.has(old) && !interactive.has(node) && old.cloneNode().isEqualNode(node.cloneNode())) {
+      update(old, node);
+    } else old.replaceWith(node);
   });
 }
 
@@ -88,14 +93,16 @@ export function arrange(parent, elements) {
   const holding = (node) => [...parent.children].find((child) => child.contains(node));
   const inUse = holding(document.activeElement) ?? holding(getSelection().anchorNode);
   elements.forEach((child, index) => {
-    if (child === inUse) while (parent.children[index] !== child) parent.children[index].remove();
+    if (child === inUse) { while (parent.children[index] !== child) parent.children[index].remove(); }
     else if (parent.children[index] !== child) parent.insertBefore(child, parent.children[index] ?? null);
   });
 }
 
 /** Build the URL of a dashboard page from path segments and query parameters. */
 export function pageUrl(path, query = {}) {
-  const search = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== "" && value !== null && value !== undefined));
+  const search = new URLSearchParams(
+    Object.entries(query).filter(([, value]) => value !== "" && value !== null && value !== undefined),
+  );
   const parts = path.map(encodeURIComponent).join("/");
   return `#/${parts}${search.size ? `?${search}` : ""}`;
 }

@@ -7,14 +7,18 @@ const DAY = 86_400_000;
 export const TIME_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 /** Round to two or three significant digits, or to an integer from 100 on. */
-const roundForDisplay = (value) => value >= 100 ? String(Math.round(value)) : String(Number(value.toPrecision(value >= 10 ? 3 : 2)));
+const roundForDisplay = (value) =>
+  value >= 100 ? String(Math.round(value)) : String(Number(value.toPrecision(value >= 10 ? 3 : 2)));
 
 export const count = (value) => value === null || value === undefined || value < 0 ? "–" : integerFormat.format(value);
 
 export function bytes(value) {
   if (value === null || value === undefined || value < 0) return "–";
   let unit = 0;
-  while (value >= 1000 && unit < SIZES.length - 1) { value /= 1024; unit += 1; }
+  while (value >= 1000 && unit < SIZES.length - 1) {
+    value /= 1024;
+    unit += 1;
+  }
   return `${unit ? roundForDisplay(value) : Math.round(value)} ${SIZES[unit]}`;
 }
 
@@ -51,4 +55,5 @@ export function formatTime(ms, { withMillis = false, full = false } = {}) {
   return date.toDateString() === new Date().toDateString() && !full ? exact : `${day} ${exact}`;
 }
 
-export const plural = (number, singular, pluralForm = `${singular}s`) => `${count(number)} ${number === 1 ? singular : pluralForm}`;
+export const plural = (number, singular, pluralForm = `${singular}s`) =>
+  `${count(number)} ${number === 1 ? singular : pluralForm}`;

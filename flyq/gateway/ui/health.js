@@ -1,9 +1,9 @@
 // Health problems and their runbook entries.
-import { arrange, h, visibleText, setChildren } from "./dom.js";
+import { arrange, h, setChildren, visibleText } from "./dom.js";
 import { plural } from "./format.js";
 import { get } from "./live.js";
 import { inline, message } from "./markdown.js";
-import { MAX_LISTED_PER_KIND, CRITICAL_CODES, linkFor, state } from "./status.js";
+import { CRITICAL_CODES, linkFor, MAX_LISTED_PER_KIND, state } from "./status.js";
 
 const MAX_NAMED_GROUPS = 10;
 
@@ -14,7 +14,17 @@ async function advice(code, node) {
   // If it could not be loaded, the next click tries again.
   const entry = runbook?.[code] ?? ["See [the runbook](runbook.md)."];
   const render = (text) => inline(text, "runbook.md");
-  setChildren(node, entry.map((part) => (Array.isArray(part) ? h("ul", {}, part.map((item) => h("li", {}, render(item)))) : h("p", {}, render(part)))));
+  setChildren(
+    node,
+    entry.map((part) => (Array.isArray(part)
+      ? h(
+        "ul",
+        {},
+        part.map((item) => h("li", {}, render(item))),
+      )
+      : h("p", {}, render(part)))
+    ),
+  );
 }
 
 /** Describe the first of many problems. Further groups are named, because each is a separate application. */
@@ -44,7 +54,16 @@ export class Reasons {
     const bySeverity = [...kinds].sort(([first], [other]) => CRITICAL_CODES.has(other) - CRITICAL_CODES.has(first));
     const lines = bySeverity.flatMap(([code, reasons]) => {
       const total = response.counts?.[code] ?? reasons.length;
-      return total <= MAX_LISTED_PER_KIND ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, message(first.reason))) : [this.line(code, reasons[0], plural(total, /^(broker|group|topic|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"), examples(reasons, total))];
+      return total <= MAX_LISTED_PER_KIND
+        ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, message(first.reason)))
+        : [
+          this.line(
+            code,
+            reasons[0],
+            plural(total, /^(broker|group|topic|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"),
+            examples(reasons, total),
+          ),
+        ];
     });
     this.show(lines);
   }
@@ -67,7 +86,21 @@ export class Reasons {
     const entries = this.entries.get(key) ?? this.createEntry(reason);
     this.entries.set(key, entries);
     const href = !this.isExpanded && this.link(reason.what);
-    setChildren(entries.what, state(this.severity(reason.code), href ? h("a", { href: what === reason.what ? href : href.startsWith("#/topics/") ? "#/partitions?problems=1" : /^#\/[^/?]*/.exec(href)[0] }, what) : what));
+    setChildren(
+      entries.what,
+      state(
+        this.severity(reason.code),
+        href
+          ? h("a", {
+            href: what === reason.what
+              ? href
+              : href.startsWith("#/topics/")
+              ? "#/partitions?problems=1"
+              : /^#\/[^/?]*/.exec(href)[0],
+          }, what)
+          : what,
+      ),
+    );
     setChildren(entries.why, text);
     return entries.line;
   }
@@ -76,11 +109,19 @@ export class Reasons {
     const what = h("span", { class: "what" });
     const why = h("span", { class: "why" });
     const advicePanel = h("div", { class: "advice", hidden: true });
-    const adviceButton = h("button", { type: "button", class: "plain how", "aria-expanded": "false", "aria-label": `What to do: ${visibleText(reason.code)}`, on: { click: () => {
-      advicePanel.hidden = !advicePanel.hidden;
-      adviceButton.setAttribute("aria-expanded", String(!advicePanel.hidden));
-      if (!advicePanel.hidden) advice(reason.code, advicePanel);
-    } } }, "What to do");
+    const adviceButton = h("button", {
+      type: "button",
+      class: "plain how",
+      "aria-expanded": "false",
+      "aria-label": `What to do: ${visibleText(reason.code)}`,
+      on: {
+        click: () => {
+          advicePanel.hidden = !advicePanel.hidden;
+          adviceButton.setAttribute("aria-expanded", String(!advicePanel.hidden));
+          if (!advicePanel.hidden) advice(reason.code, advicePanel);
+        },
+      },
+    }, "What to do");
     if (this.isExpanded) adviceButton.click();
     return { what, why, line: h("li", {}, what, why, adviceButton, advicePanel) };
   }
@@ -94,7 +135,9 @@ export class Notices extends Reasons {
 
   /** Unlike a problem, a notice about a topic does not concern dead letters. */
   link(subject) {
-    return subject.startsWith("topic ") ? `#/topics/${encodeURIComponent(subject.slice("topic ".length))}` : linkFor(subject);
+    return subject.startsWith("topic ")
+      ? `#/topics/${encodeURIComponent(subject.slice("topic ".length))}`
+      : linkFor(subject);
   }
 
   set(notices) {

@@ -28,23 +28,32 @@ export class History {
       this.noteGaps();
       draw();
     };
-    return { [`/v1/history?last=${UPDATE_SECONDS}`]: (response) => {
-      const brokers = response.brokers.map((broker) => broker.broker_id).join();
-      if (Date.now() - updatedAt > UPDATE_SECONDS * 1000 - 2 * this.step || brokers !== this.brokers) page.run(loadAll);
-      [updatedAt, this.brokers] = [Date.now(), brokers];
-      this.add(response);
-      if (this.note.firstChild) this.noteGaps();
-      draw();
-    } };
+    return {
+      [`/v1/history?last=${UPDATE_SECONDS}`]: (response) => {
+        const brokers = response.brokers.map((broker) => broker.broker_id).join();
+        if (Date.now() - updatedAt > UPDATE_SECONDS * 1000 - 2 * this.step || brokers !== this.brokers) {
+          page.run(loadAll);
+        }
+        [updatedAt, this.brokers] = [Date.now(), brokers];
+        this.add(response);
+        if (this.note.firstChild) this.noteGaps();
+        draw();
+      },
+    };
   }
 
   /** Name the brokers whose samples begin late. A broker loses them when it restarts. */
   noteGaps() {
     const firstAt = new Map();
-    for (const at of this.times) for (const broker of this.slots.get(at).keys()) if (!firstAt.has(broker)) firstAt.set(broker, at);
+    for (const at of this.times) {
+      for (const broker of this.slots.get(at).keys()) if (!firstAt.has(broker)) firstAt.set(broker, at);
+    }
     const late = [...firstAt].filter(([, at]) => at > Date.now() - KEPT_MS).sort(([a], [b]) => a - b);
     const starts = late.map(([broker, at]) => `broker ${broker} before ${formatTime(at)}`).join(", ");
-    setChildren(this.note, starts && `A broker's samples begin when it starts, so the charts lack any traffic of ${starts}.`);
+    setChildren(
+      this.note,
+      starts && `A broker's samples begin when it starts, so the charts lack any traffic of ${starts}.`,
+    );
   }
 
   add(response) {
@@ -71,16 +80,23 @@ export class History {
   clockAheadMs({ broker_id: broker, samples }) {
     const measured = samples.at(-1).at_ms - Date.now();
     if (Math.abs(measured) < SKEW_MS) this.aheadMs.delete(broker);
-    else if (Math.abs(measured - (this.aheadMs.get(broker) ?? 0)) >= SKEW_MS) this.aheadMs.set(broker, Math.ceil(measured / this.step) * this.step);
+    else if (Math.abs(measured - (this.aheadMs.get(broker) ?? 0)) >= SKEW_MS) {
+      this.aheadMs.set(broker, Math.ceil(measured / this.step) * this.step);
+    }
     return this.aheadMs.get(broker) ?? 0;
   }
 
   /** Return a time series: the summed rate for a counter, or else the maximum over brokers. Null means no sample. */
   points(field, brokerId = null) {
     return this.times.map((at) => {
-      const samples = [...this.slots.get(at)].filter(([broker]) => brokerId === null || broker === brokerId).map(([, sample]) => sample);
+      const samples = [...this.slots.get(at)].filter(([broker]) => brokerId === null || broker === brokerId).map((
+        [, sample],
+      ) => sample);
       if (SUMMED.includes(field)) {
-        return { at, value: samples.length ? samples.reduce((sum, entry) => sum + entry[field] / entry.took_ms * 1000, 0) : null };
+        return {
+          at,
+          value: samples.length ? samples.reduce((sum, entry) => sum + entry[field] / entry.took_ms * 1000, 0) : null,
+        };
       }
       const known = samples.map((entry) => entry[field]).filter((value) => value >= 0);
       return { at, value: known.length ? Math.max(...known) : null };

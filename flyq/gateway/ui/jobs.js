@@ -20,18 +20,54 @@ export class JobList {
     const [running, scheduled] = [name === "running", name === "scheduled"];
     this.query = `state=${name}&scheduled=${Number(scheduled)}&names=1&limit=50`;
     this.table = new Table({
-      label: title, key: (job) => `${job.topic} ${job.partition} ${job.offset}`, empty: `No job is ${name}.`,
+      label: title,
+      key: (job) => `${job.topic} ${job.partition} ${job.offset}`,
+      empty: `No job is ${name}.`,
       columns: [
-        { title: "Job", wraps: true, of: (job) => label(job) || position(job), draw: (text, job) => h("a", { href: pageUrl(["messages", job.topic], { partition: job.partition, from: job.offset }), title: visibleText(text) }, text) },
+        {
+          title: "Job",
+          wraps: true,
+          of: (job) => label(job) || position(job),
+          draw: (text, job) =>
+            h("a", {
+              href: pageUrl(["messages", job.topic], { partition: job.partition, from: job.offset }),
+              title: visibleText(text),
+            }, text),
+        },
         { title: "Record", wraps: true, hideIfNarrow: true, shownIf: (jobs) => jobs.some(label), of: position },
         ...(scheduled ? [] : [
-          { title: running ? "Worker" : "Last worker", wraps: true, hideIfNarrow: true, of: (job) => job.member && memberLabel(job) },
+          {
+            title: running ? "Worker" : "Last worker",
+            wraps: true,
+            hideIfNarrow: true,
+            of: (job) => job.member && memberLabel(job),
+          },
           { title: "Address", hideIfNarrow: true, shownIf: (jobs) => !jobs.some(label), of: (job) => job.host },
-          { title: running ? "Attempt" : "Attempts used", numeric: true, hideIfNarrow: !running, of: (job) => count(job.attempt) },
-          { title: "Last error", wraps: true, hideIfNarrow: true, shownIf: (jobs) => !running && jobs.some((job) => job.last_error), of: (job) => ERRORS[job.last_error] ?? job.last_error },
+          {
+            title: running ? "Attempt" : "Attempts used",
+            numeric: true,
+            hideIfNarrow: !running,
+            of: (job) => count(job.attempt),
+          },
+          {
+            title: "Last error",
+            wraps: true,
+            hideIfNarrow: true,
+            shownIf: (jobs) => !running && jobs.some((job) => job.last_error),
+            of: (job) => ERRORS[job.last_error] ?? job.last_error,
+          },
         ]),
-        { title: running ? "Running for" : "Waiting for", numeric: true, of: (job) => [age(job), isLong(job)], draw: ([text, long]) => (long ? state("warn", text, "The handler may hang") : text) },
-        ...(running ? [] : [{ title: scheduled ? "Due" : "Next attempt", numeric: true, of: (job) => (job.retry_in_ms ? `in ${duration(job.retry_in_ms)}` : "due") }]),
+        {
+          title: running ? "Running for" : "Waiting for",
+          numeric: true,
+          of: (job) => [age(job), isLong(job)],
+          draw: ([text, long]) => (long ? state("warn", text, "The handler may hang") : text),
+        },
+        ...(running ? [] : [{
+          title: scheduled ? "Due" : "Next attempt",
+          numeric: true,
+          of: (job) => (job.retry_in_ms ? `in ${duration(job.retry_in_ms)}` : "due"),
+        }]),
       ],
     });
     this.limits = h("div");
@@ -43,11 +79,22 @@ export class JobList {
     this.node.hidden = false;
     this.table.setPartial(errors.length > 0);
     this.table.set(jobs);
-    setChildren(this.limits,
+    setChildren(
+      this.limits,
       errors.length > 0 && errorNotice(`${plural(errors.length, "partition")} could not be read: ${errors[0].reason}`),
-      total > jobs.length && h("p", { class: "quiet" }, `The ${this.name === "scheduled" ? "next" : "oldest"} ${jobs.length} of ${count(total)} are shown.`));
+      total > jobs.length &&
+        h(
+          "p",
+          { class: "quiet" },
+          `The ${this.name === "scheduled" ? "next" : "oldest"} ${jobs.length} of ${count(total)} are shown.`,
+        ),
+    );
     const [oldest] = jobs;
-    const text = oldest && `${plural(total, "job")} ${this.name}${this.name === "running" ? `, the longest for ${age(oldest)}` : ""}`;
-    setChildren(this.summary, oldest && [state(this.name === "retrying" || isLong(oldest) ? "warn" : "off", text), " · "]);
+    const text = oldest &&
+      `${plural(total, "job")} ${this.name}${this.name === "running" ? `, the longest for ${age(oldest)}` : ""}`;
+    setChildren(
+      this.summary,
+      oldest && [state(this.name === "retrying" || isLong(oldest) ? "warn" : "off", text), " · "],
+    );
   }
 }

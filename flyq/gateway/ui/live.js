@@ -13,13 +13,19 @@ export const PATIENCE_MS = 8000;
 /** This path never waits for another broker, so its events show that the stream works. */
 const HEARTBEAT = { path: "/v1/session", handler: () => {}, isPolled: false };
 
-export const pause = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
+export const pause = (ms) =>
+  new Promise((resolve) => {
+    setTimeout(resolve, ms);
+  });
 
 /** Fetch JSON, or with `read` another form. A thrown error has `isTransient` if a retry may succeed. */
 export async function get(path, signal = null, read = (response) => response.json()) {
   let response;
   try {
-    response = await fetch(path, { headers: { Accept: "application/json" }, signal: AbortSignal.any([signal, AbortSignal.timeout(REQUEST_MS)].filter(Boolean)) });
+    response = await fetch(path, {
+      headers: { Accept: "application/json" },
+      signal: AbortSignal.any([signal, AbortSignal.timeout(REQUEST_MS)].filter(Boolean)),
+    });
     if (response.ok) return await read(response);
   } catch {
     throw Object.assign(new Error("The broker did not respond."), { isTransient: true });
@@ -27,7 +33,12 @@ export async function get(path, signal = null, read = (response) => response.jso
   // A proxy's error page is not JSON, and the registry's errors have only a message and a number.
   const { error, message } = await response.json().catch(() => ({}));
   const { status } = response;
-  throw Object.assign(new Error(error?.message ?? message ?? `The request failed with HTTP status ${status}.`), { name: error?.name ?? (message && status === 403 ? "NotAuthorized" : "Error"), status, isFromBroker: Boolean(error?.name), isTransient: error?.retriable ?? status >= 500 });
+  throw Object.assign(new Error(error?.message ?? message ?? `The request failed with HTTP status ${status}.`), {
+    name: error?.name ?? (message && status === 403 ? "NotAuthorized" : "Error"),
+    status,
+    isFromBroker: Boolean(error?.name),
+    isTransient: error?.retriable ?? status >= 500,
+  });
 }
 
 /** Fetch all pages of a list. `key` is the response field that holds the items. */
@@ -45,7 +56,10 @@ export async function getAll(path, key, maxItems = 100_000) {
 /** Until `signal` aborts, request a path repeatedly, and pass each response or error on as a stream would. */
 async function poll(path, handler, seconds, signal) {
   while (!signal.aborted) {
-    const response = await get(path, signal).catch(({ name, message, isFromBroker }) => ({ error: { name, message }, isUnreachable: !isFromBroker }));
+    const response = await get(path, signal).catch(({ name, message, isFromBroker }) => ({
+      error: { name, message },
+      isUnreachable: !isFromBroker,
+    }));
     if (signal.aborted) return;
     handler(response);
     await pause(seconds * 1000);
@@ -93,7 +107,10 @@ export class Live {
   /** A frozen broker or a broken network closes no connection, so start again if nothing arrives in time. */
   expectResponse() {
     clearTimeout(this.hangTimer);
-    this.hangTimer = setTimeout(() => { this.onConnectionChange("Reconnecting"); this.open(); }, this.interval * 1000 + PATIENCE_MS);
+    this.hangTimer = setTimeout(() => {
+      this.onConnectionChange("Reconnecting");
+      this.open();
+    }, this.interval * 1000 + PATIENCE_MS);
   }
 
   alwaysPoll(part) {
@@ -106,20 +123,30 @@ export class Live {
     const source = new EventSource(`/v1/live?${query}&every=${this.interval}&confirm=1`);
     this.source = source;
     let isLive = false;
-    parts.forEach((part, index) => source.addEventListener(String(index), (event) => {
-      if (!isLive) { isLive = true; retryMs = 1000; this.stopFallback(); this.onConnectionChange("Live"); }
-      this.expectResponse();
-      if (part.isPolled) return;
-      if (event.data !== "null") part.text = event.data; // null confirms the previous response
-      const response = JSON.parse(part.text);
-      if (response.error?.details?.poll) this.alwaysPoll(part); else part.handler(response);
-    }));
+    parts.forEach((part, index) =>
+      source.addEventListener(String(index), (event) => {
+        if (!isLive) {
+          isLive = true;
+          retryMs = 1000;
+          this.stopFallback();
+          this.onConnectionChange("Live");
+        }
+        this.expectResponse();
+        if (part.isPolled) return;
+        if (event.data !== "null") part.text = event.data; // null confirms the previous response
+        const response = JSON.parse(part.text);
+        if (response.error?.details?.poll) this.alwaysPoll(part);
+        else part.handler(response);
+      })
+    );
     source.onerror = () => {
       isLive = false;
       if (!this.fallback) this.onConnectionChange("Reconnecting");
       this.startFallback(parts);
       // The browser reconnects by itself, except after a refusal.
-      if (source.readyState === EventSource.CLOSED) this.reconnectTimer = setTimeout(() => this.connect(parts, Math.min(2 * retryMs, MAX_RETRY_MS)), retryMs);
+      if (source.readyState === EventSource.CLOSED) {
+        this.reconnectTimer = setTimeout(() => this.connect(parts, Math.min(2 * retryMs, MAX_RETRY_MS)), retryMs);
+      }
     };
   }
 
@@ -128,14 +155,19 @@ export class Live {
     this.fallback = new AbortController();
     let reported = "";
     for (const { path, handler } of parts.filter((part) => !part.isPolled)) {
-      poll(path, (response) => {
-        const state = response.isUnreachable ? "Reconnecting" : "Polling";
-        if (state !== reported) this.onConnectionChange(state);
-        reported = state;
-        if (response.isUnreachable) return;
-        this.expectResponse();
-        handler(response);
-      }, Math.max(this.interval, MIN_FALLBACK_SECONDS), this.fallback.signal);
+      poll(
+        path,
+        (response) => {
+          const state = response.isUnreachable ? "Reconnecting" : "Polling";
+          if (state !== reported) this.onConnectionChange(state);
+          reported = state;
+          if (response.isUnreachable) return;
+          this.expectResponse();
+          handler(response);
+        },
+        Math.max(this.interval, MIN_FALLBACK_SECONDS),
+        this.fallback.signal,
+      );
     }
   }
 

@@ -1,12 +1,15 @@
 // What every page shares: its heading, URL, live data and errors, and the age of its data.
-import { h, visibleText, setChildren } from "./dom.js";
+import { h, setChildren, visibleText } from "./dom.js";
 import { plural } from "./format.js";
 import { Live, PATIENCE_MS, pause } from "./live.js";
 import { errorNotice } from "./status.js";
 
 export const HEALTH = "/v1/cluster/health?lag=1&partial=1";
 const RETRY_MS = 2000;
-const NO_CONTROLLER = { message: "The cluster has no controller, so the state of its partitions is unknown. Leaders and replicas are shown as last recorded." };
+const NO_CONTROLLER = {
+  message:
+    "The cluster has no controller, so the state of its partitions is unknown. Leaders and replicas are shown as last recorded.",
+};
 
 /** The current page. `path` and `query` are its route, and `onHealth` receives the cluster's problems. */
 export class Page {
@@ -33,7 +36,22 @@ export class Page {
     document.title = `${visibleText(title)} · FlyQ`;
     this.sub = h("p", { class: "sub" }, sub);
     this.title = h("h1", {}, title);
-    this.node.append(h("div", { class: "head" }, h("div", { class: "words" }, back && h("a", { class: "crumb", href: back[0] }, `\u2190 ${back[1]}`), this.title, this.sub), actions), this.hiddenNote, this.errors);
+    this.node.append(
+      h(
+        "div",
+        { class: "head" },
+        h(
+          "div",
+          { class: "words" },
+          back && h("a", { class: "crumb", href: back[0] }, `\u2190 ${back[1]}`),
+          this.title,
+          this.sub,
+        ),
+        actions,
+      ),
+      this.hiddenNote,
+      this.errors,
+    );
   }
 
   /** Store parameters in the URL, and remove the empty ones. With `isStep`, the Back button returns to the previous URL. */
@@ -41,18 +59,32 @@ export class Page {
     if (this.isClosed) return;
     const before = String(this.query);
     for (const [name, value] of Object.entries(parameters)) {
-      if (value) this.query.set(name, value === true ? "1" : value); else this.query.delete(name);
+      if (value) this.query.set(name, value === true ? "1" : value);
+      else this.query.delete(name);
     }
     if (String(this.query) === before) return;
-    history[isStep ? "pushState" : "replaceState"](null, "", `${location.hash.split("?")[0]}${this.query.size ? `?${this.query}` : ""}`);
+    history[isStep ? "pushState" : "replaceState"](
+      null,
+      "",
+      `${location.hash.split("?")[0]}${this.query.size ? `?${this.query}` : ""}`,
+    );
   }
 
   /** Create a search field whose text is kept in the URL. */
   searchField(label, onInput, { name = "q", placeholder = label } = {}) {
-    const input = h("input", { type: "search", class: "search", placeholder: `${placeholder}  ( / )`, "aria-label": label, value: this.query.get(name), on: { input: () => {
-      onInput();
-      this.remember({ [name]: input.value });
-    } } });
+    const input = h("input", {
+      type: "search",
+      class: "search",
+      placeholder: `${placeholder}  ( / )`,
+      "aria-label": label,
+      value: this.query.get(name),
+      on: {
+        input: () => {
+          onInput();
+          this.remember({ [name]: input.value });
+        },
+      },
+    });
     return input;
   }
 
@@ -74,9 +106,13 @@ export class Page {
     if (this.isClosed) return;
     const since = this.isStale ? this.updatedAt ?? Date.now() : Date.now();
     this.currentAt = new Map(Object.keys(handlers).map((path) => [path, this.currentAt.get(path) ?? since]));
-    for (const source of this.failures.keys()) if (typeof source === "string" && !(source in handlers)) this.setFailure(source, null);
+    for (const source of this.failures.keys()) {
+      if (typeof source === "string" && !(source in handlers)) this.setFailure(source, null);
+    }
     const shown = new Set();
-    const parts = Object.entries(handlers).map(([path, handler]) => [path, (response) => this.dispatch(path, response, handler, shown)]);
+    const parts = Object.entries(handlers).map((
+      [path, handler],
+    ) => [path, (response) => this.dispatch(path, response, handler, shown)]);
     if (!(HEALTH in handlers)) parts.push([HEALTH, (response) => this.health(response, true)]);
     this.live.change(parts, every);
   }
@@ -93,7 +129,15 @@ export class Page {
     shown.add(path);
     this.currentAt.set(path, this.answeredAt = Date.now());
     const missing = response.unavailable_brokers;
-    this.setFailure(path, missing && { message: `This page may be incomplete, because ${plural(missing.length, "broker")} did not report. Broker ${missing[0].broker_id}: ${missing[0].reason}` });
+    this.setFailure(
+      path,
+      missing &&
+        {
+          message: `This page may be incomplete, because ${plural(missing.length, "broker")} did not report. Broker ${
+            missing[0].broker_id
+          }: ${missing[0].reason}`,
+        },
+    );
     handler(response);
   }
 
@@ -101,8 +145,13 @@ export class Page {
   health(response, warns) {
     if (!response.error) this.answeredAt = Date.now();
     const clock = warns && response.reasons?.find((reason) => reason.code === "clock");
-    this.setFailure(this.health, clock && { message: `The lag in seconds may be wrong because of ${clock.what}: ${clock.reason}` });
-    const lacksController = Boolean(warns && response.reasons?.some(({ code, what }) => code === "no-controller" && what === "cluster"));
+    this.setFailure(
+      this.health,
+      clock && { message: `The lag in seconds may be wrong because of ${clock.what}: ${clock.reason}` },
+    );
+    const lacksController = Boolean(
+      warns && response.reasons?.some(({ code, what }) => code === "no-controller" && what === "cluster"),
+    );
     if (!response.error && lacksController !== this.failures.has(NO_CONTROLLER)) {
       this.setFailure(NO_CONTROLLER, lacksController && NO_CONTROLLER);
       this.onStatusChange();
@@ -132,7 +181,8 @@ export class Page {
 
   /** Show or clear the error of a path or function. While there is any, no table says that it is empty. */
   setFailure(source, error) {
-    if (error) this.failures.set(source, error); else this.failures.delete(source);
+    if (error) this.failures.set(source, error);
+    else this.failures.delete(source);
     const byMessage = new Map([...this.failures.values()].map((failure) => [failure.message, failure]));
     setChildren(this.errors, [...byMessage.values()].map(errorNotice));
     this.node.classList.toggle("incomplete", this.failures.size > 0);

@@ -50,7 +50,8 @@ function splitAtGaps(points, x, y) {
 const line = (piece) => piece.map(([x, y], at) => `${at ? "L" : "M"}${x.toFixed(1)} ${y.toFixed(1)}`).join("");
 
 /** The length of the time axis. It is shorter for a new cluster, which has little history. */
-export const minutesToShow = (points) => Math.min(15, Math.max(2, Math.ceil((Date.now() - (points[0]?.at ?? Date.now())) / 60_000)));
+export const minutesToShow = (points) =>
+  Math.min(15, Math.max(2, Math.ceil((Date.now() - (points[0]?.at ?? Date.now())) / 60_000)));
 
 /**
  * A chart with a title and the latest value. `bars` draws bars instead of a line, for event counts. `sparse` is for values
@@ -68,14 +69,38 @@ export class Plot {
     this.area = svg("path", { class: "area" });
     this.line = svg("path", { class: "line" });
     this.dots = svg("path", { class: "line dots" });
-    this.drawing = svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" }, this.area, this.line, this.dots);
-    this.frame = h("div", { class: "frame", tabIndex: 0, role: "img", on: {
-      pointermove: (event) => this.showValueAt((event.clientX - this.frame.getBoundingClientRect().left) / this.frame.clientWidth),
-      pointerleave: () => this.showValueAt(null),
-      blur: () => this.showValueAt(null),
-      keydown: (event) => this.step(event),
-    } }, this.drawing, this.cursor);
-    this.node = h("figure", { class: "plot" }, h("figcaption", { title: about }, h("span", { class: "name" }, title), this.value, this.when), this.valueAxis, this.frame, this.timeAxis);
+    this.drawing = svg(
+      "svg",
+      { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },
+      this.area,
+      this.line,
+      this.dots,
+    );
+    this.frame = h(
+      "div",
+      {
+        class: "frame",
+        tabIndex: 0,
+        role: "img",
+        on: {
+          pointermove: (event) =>
+            this.showValueAt((event.clientX - this.frame.getBoundingClientRect().left) / this.frame.clientWidth),
+          pointerleave: () => this.showValueAt(null),
+          blur: () => this.showValueAt(null),
+          keydown: (event) => this.step(event),
+        },
+      },
+      this.drawing,
+      this.cursor,
+    );
+    this.node = h(
+      "figure",
+      { class: "plot" },
+      h("figcaption", { title: about }, h("span", { class: "name" }, title), this.value, this.when),
+      this.valueAxis,
+      this.frame,
+      this.timeAxis,
+    );
   }
 
   /** Draw `[{at: ms, value: number or null}]`, ordered oldest first. If `isStale`, the current value is unknown. */
@@ -90,19 +115,33 @@ export class Plot {
     const x = (at) => ((at - this.start) / (this.end - this.start)) * WIDTH;
     const y = (value) => HEIGHT - (value / top) * HEIGHT;
     if (this.bars) {
-      this.line.setAttribute("d", this.points.filter((point) => point.value).map((point) => `M${x(point.at).toFixed(1)} ${HEIGHT}V${y(point.value).toFixed(1)}`).join(""));
+      this.line.setAttribute(
+        "d",
+        this.points.filter((point) => point.value).map((point) =>
+          `M${x(point.at).toFixed(1)} ${HEIGHT}V${y(point.value).toFixed(1)}`
+        ).join(""),
+      );
       this.line.classList.add("bars");
     } else {
       const found = splitAtGaps(this.points, x, y);
       this.line.setAttribute("d", found.map(line).join(""));
       // A point without neighbours makes no line.
-      this.dots.setAttribute("d", found.filter((piece) => piece.length === 1).map((piece) => `${line(piece)}h0.01`).join(""));
+      this.dots.setAttribute(
+        "d",
+        found.filter((piece) => piece.length === 1).map((piece) => `${line(piece)}h0.01`).join(""),
+      );
       this.area.setAttribute("d", found.map((piece) => `${line(piece)}V${HEIGHT}H${piece[0][0].toFixed(1)}Z`).join(""));
     }
     if (this.sparse) this.points = this.points.filter((point) => point.value !== null);
-    setChildren(this.valueAxis, [top, top / 2, 0].map((value) => h("span", {}, value ? highest > 0 && this.format(value) : "0")));
+    setChildren(
+      this.valueAxis,
+      [top, top / 2, 0].map((value) => h("span", {}, value ? highest > 0 && this.format(value) : "0")),
+    );
     this.timeAxis.replaceChildren(...timeLabels(this.start, this.end));
-    this.frame.setAttribute("aria-label", `${this.title}: now ${this.newest()}, highest ${this.format(highest)} in ${this.minutes} minutes`);
+    this.frame.setAttribute(
+      "aria-label",
+      `${this.title}: now ${this.newest()}, highest ${this.format(highest)} in ${this.minutes} minutes`,
+    );
     if (this.cursor.hidden) this.showValueAt(null);
   }
 
@@ -115,7 +154,10 @@ export class Plot {
 
   showValueAt(share) {
     const at = share === null ? null : this.start + share * (this.end - this.start);
-    const nearest = at === null ? null : this.points.reduce((best, point) => (!best || Math.abs(point.at - at) < Math.abs(best.at - at) ? point : best), null);
+    const nearest = at === null ? null : this.points.reduce(
+      (best, point) => (!best || Math.abs(point.at - at) < Math.abs(best.at - at) ? point : best),
+      null,
+    );
     this.at = nearest;
     this.cursor.hidden = !nearest;
     const last = this.points.at(-1);
@@ -140,5 +182,11 @@ export function sparkline(values) {
   const top = Math.max(1, ...values);
   const step = 100 / Math.max(1, values.length - 1);
   const piece = values.map((value, at) => [at * step, 22 - (value / top) * 20]);
-  return svg("svg", { class: "spark", viewBox: "0 0 100 24", preserveAspectRatio: "none", role: "img", "aria-label": values.length ? `from ${values[0]} to ${values.at(-1)}` : "no trend yet" }, values.length > 1 ? svg("path", { d: line(piece) }) : null);
+  return svg("svg", {
+    class: "spark",
+    viewBox: "0 0 100 24",
+    preserveAspectRatio: "none",
+    role: "img",
+    "aria-label": values.length ? `from ${values[0]} to ${values.at(-1)}` : "no trend yet",
+  }, values.length > 1 ? svg("path", { d: line(piece) }) : null);
 }

@@ -2,12 +2,18 @@
 import { displayedBytes, unindentedBytes } from "./bytes.js";
 import { flyq } from "./command.js";
 import { h } from "./dom.js";
-import { TIME_ZONE, formatTime } from "./format.js";
+import { formatTime, TIME_ZONE } from "./format.js";
 import { Search } from "./search.js";
 
 export const PAGE_SIZE = 50;
 const PREVIEW_BYTES = 400;
-const START_MODES = { newest: "Newest first", start: "From the start", offset: "From an offset", time: "From a time", index: "By index" };
+const START_MODES = {
+  newest: "Newest first",
+  start: "From the start",
+  offset: "From an offset",
+  time: "From a time",
+  index: "By index",
+};
 
 const field = (title, input, kind = "") => h("label", { class: kind }, title, input);
 
@@ -27,18 +33,28 @@ const parseInstant = (text) => (/(Z|[+-]\d\d:\d\d)$/.test(text) ? Date.parse(tex
 export class QueryForm {
   constructor(topic, query, info) {
     // A field would drop a link's line breaks. A search accepts their displayed form.
-    const given = (name, value = "") => (query.get(name) ?? value).replaceAll("\n", "\u240a").replaceAll("\r", "\u240d");
-    const indexes = (info.configs["index.secondary"]?.value ?? "").split(",").map((item) => item.trim()).filter(Boolean);
+    const given = (name, value = "") =>
+      (query.get(name) ?? value).replaceAll("\n", "\u240a").replaceAll("\r", "\u240d");
+    const indexes = (info.configs["index.secondary"]?.value ?? "").split(",").map((item) => item.trim()).filter(
+      Boolean,
+    );
     const partitions = info.partitions.map((item) => item.partition);
     this.topic = topic;
     this.partitionCount = partitions.length;
     const kind = given("show", query.has("from") ? "offset" : query.has("time") ? "time" : "newest");
-    this.show = choice(Object.entries(START_MODES).filter(([name]) => name !== "index" || indexes.length || query.has("field")), kind);
+    this.show = choice(
+      Object.entries(START_MODES).filter(([name]) => name !== "index" || indexes.length || query.has("field")),
+      kind,
+    );
     this.partition = choice([["", "All"], ...partitions.map((item) => [item, item])], given("partition"));
     this.offset = h("input", { type: "number", min: 0, step: 1, value: given("from", "0") });
     // The instant is kept apart from the field, because a local time repeats when the clocks go back.
     this.instant = query.has("time") ? parseInstant(given("time")) : Math.floor(Date.now() / 1000 - 600) * 1000;
-    this.time = h("input", { type: "datetime-local", step: 1, value: this.instant >= 0 ? formatTime(this.instant, { full: true }) : "" });
+    this.time = h("input", {
+      type: "datetime-local",
+      step: 1,
+      value: this.instant >= 0 ? formatTime(this.instant, { full: true }) : "",
+    });
     this.initialTime = this.time.value;
     this.uncommitted = h("input", { type: "checkbox", checked: query.has("uncommitted") });
     this.index = choice(indexes.map((item) => [item, item]), given("field"));
@@ -47,32 +63,53 @@ export class QueryForm {
     this.header = h("input", { value: given("header"), placeholder: "name=value" });
     this.value = h("input", { value: given("value"), placeholder: "any" });
     this.fields = {
-      offset: [field("Offset", this.offset)], time: [field(`Time in ${TIME_ZONE}`, this.time)],
+      offset: [field("Offset", this.offset)],
+      time: [field(`Time in ${TIME_ZONE}`, this.time)],
       index: [field("Index", this.index), field("Value", this.found, "wide")],
     };
-    this.filters = [field("Key is", this.key, "wide"), field("Header", this.header, "wide"), field("Value contains", this.value, "wide")];
+    this.filters = [
+      field("Key is", this.key, "wide"),
+      field("Header", this.header, "wide"),
+      field("Value contains", this.value, "wide"),
+    ];
   }
 
-  get kind() { return this.show.value; }
+  get kind() {
+    return this.show.value;
+  }
 
-  get backwards() { return this.kind === "newest"; }
+  get backwards() {
+    return this.kind === "newest";
+  }
 
-  get startMs() { return this.time.value && this.time.value === this.initialTime ? this.instant : new Date(this.time.value).getTime(); }
+  get startMs() {
+    return this.time.value && this.time.value === this.initialTime ? this.instant : new Date(this.time.value).getTime();
+  }
 
-  get isolation() { return this.uncommitted.checked ? "read_uncommitted" : ""; }
+  get isolation() {
+    return this.uncommitted.checked ? "read_uncommitted" : "";
+  }
 
   /** The reason why the form cannot be searched, or null. */
   get problem() {
-    const absent = missing(this.show, "view") || missing(this.partition, "partition") || (this.kind === "index" && missing(this.index, "index"));
+    const absent = missing(this.show, "view") || missing(this.partition, "partition") ||
+      (this.kind === "index" && missing(this.index, "index"));
     if (absent) return absent;
     if (this.kind === "offset" && !/^\d+$/.test(this.offset.value)) return "Enter an offset of 0 or more.";
     if (this.kind === "time" && !(this.startMs >= 0)) return "Enter a complete date and time, from 1970 on.";
     const texts = this.kind === "index" ? [this.found] : [this.key, this.header, this.value];
-    return texts.some((input) => input.value.includes("\u2026 (cut; ")) ? "This text was cut for display. Open the record to copy all of it." : null;
+    return texts.some((input) => input.value.includes("\u2026 (cut; "))
+      ? "This text was cut for display. Open the record to copy all of it."
+      : null;
   }
 
   form(run, more) {
-    const uncommitted = h("label", { class: "check", title: "Also read the records of open and aborted transactions" }, this.uncommitted, "Uncommitted");
+    const uncommitted = h(
+      "label",
+      { class: "check", title: "Also read the records of open and aborted transactions" },
+      this.uncommitted,
+      "Uncommitted",
+    );
     const parts = Object.values(this.fields).flat();
     const updateVisibility = () => {
       for (const part of parts) part.hidden = !(this.fields[this.kind] ?? []).includes(part);
@@ -80,8 +117,25 @@ export class QueryForm {
     };
     this.show.addEventListener("change", updateVisibility);
     updateVisibility();
-    return h("form", { class: "form", on: { submit: (event) => { event.preventDefault(); run(); } } },
-      field("Show", this.show), field("Partition", this.partition), parts, this.filters, uncommitted, h("button", { class: "button main", type: "submit" }, "Show"), more);
+    return h(
+      "form",
+      {
+        class: "form",
+        on: {
+          submit: (event) => {
+            event.preventDefault();
+            run();
+          },
+        },
+      },
+      field("Show", this.show),
+      field("Partition", this.partition),
+      parts,
+      this.filters,
+      uncommitted,
+      h("button", { class: "button main", type: "submit" }, "Show"),
+      more,
+    );
   }
 
   selectNewest() {
@@ -117,7 +171,9 @@ export class QueryForm {
     set("key_hex", displayedBytes(this.key.value));
     set("header_hex", displayedBytes(/^[^=]+=(.*)/.exec(this.header.value)?.[1] ?? ""));
     // Two digits are a number. As a byte, they would occur in almost any binary value.
-    if (!/^\s*\d\d\s*$/.test(this.value.value)) set("value_hex", displayedBytes(this.value.value) ?? unindentedBytes(this.value.value));
+    if (!/^\s*\d\d\s*$/.test(this.value.value)) {
+      set("value_hex", displayedBytes(this.value.value) ?? unindentedBytes(this.value.value));
+    }
     if (this.backwards) query.set("backwards", "1");
     else query.set("from", { start: "start", offset: this.offset.value, time: `@${this.startMs}` }[this.kind]);
     return query;
@@ -127,16 +183,33 @@ export class QueryForm {
   command(shown, ranges) {
     const filters = { "--key": this.key.value, "--header": this.header.value, "--isolation-level": this.isolation };
     const partition = this.partition.value;
-    if (this.kind === "index") return [flyq("consume", this.topic, { "-p": partition, "--where": `${this.index.value.replace(":", ".")}=${this.found.value}`, "--order": "newest", "--isolation-level": this.isolation })];
+    if (this.kind === "index") {
+      return [
+        flyq("consume", this.topic, {
+          "-p": partition,
+          "--where": `${this.index.value.replace(":", ".")}=${this.found.value}`,
+          "--order": "newest",
+          "--isolation-level": this.isolation,
+        }),
+      ];
+    }
     const valueWarning = this.value.value && "The command cannot filter by value; pipe its output to grep. ";
-    if (this.backwards && !valueWarning) return [flyq("tail", this.topic, { "-n": Math.max(PAGE_SIZE, shown), "-p": partition, ...filters })];
+    if (this.backwards && !valueWarning) {
+      return [flyq("tail", this.topic, { "-n": Math.max(PAGE_SIZE, shown), "-p": partition, ...filters })];
+    }
     const offset = Number(this.offset.value);
     const existing = this.kind === "offset" ? ranges.filter((item) => item.low <= offset) : [];
     const omitsPartitions = existing.length > 0 && existing.length < ranges.length;
     const start = { offset: existing.length ? offset : "start", time: `@${this.startMs}` }[this.kind] ?? "start";
     return [
-      flyq("consume", this.topic, { "-p": omitsPartitions ? existing.map((item) => item.partition).join(",") : partition, "-o": start, ...filters, "-e": true }),
-      valueWarning, omitsPartitions && "Partitions that start after this offset are omitted.",
+      flyq("consume", this.topic, {
+        "-p": omitsPartitions ? existing.map((item) => item.partition).join(",") : partition,
+        "-o": start,
+        ...filters,
+        "-e": true,
+      }),
+      valueWarning,
+      omitsPartitions && "Partitions that start after this offset are omitted.",
     ];
   }
 
@@ -144,9 +217,16 @@ export class QueryForm {
   urlParameters() {
     const only = (kind, value) => (this.kind === kind ? value : "");
     return {
-      show: this.backwards ? "" : this.kind, partition: this.partition.value, from: only("offset", this.offset.value),
-      time: this.kind === "time" && new Date(this.startMs).toISOString().replace(".000", ""), field: only("index", this.index.value), is: only("index", this.found.value),
-      key: this.key.value, header: this.header.value, value: this.value.value, uncommitted: this.uncommitted.checked,
+      show: this.backwards ? "" : this.kind,
+      partition: this.partition.value,
+      from: only("offset", this.offset.value),
+      time: this.kind === "time" && new Date(this.startMs).toISOString().replace(".000", ""),
+      field: only("index", this.index.value),
+      is: only("index", this.found.value),
+      key: this.key.value,
+      header: this.header.value,
+      value: this.value.value,
+      uncommitted: this.uncommitted.checked,
     };
   }
 }

@@ -2,7 +2,7 @@
 import { h, pageUrl, setChildren } from "./dom.js";
 import { asCbor, asHex, asJson, asText, hexPairs, readable, toBytes } from "./bytes.js";
 import { flyq } from "./command.js";
-import { TIME_ZONE, bytes, formatTime, count, plural } from "./format.js";
+import { bytes, count, formatTime, plural, TIME_ZONE } from "./format.js";
 import { get } from "./live.js";
 import { definitionList, errorNotice, notice, state } from "./status.js";
 
@@ -52,7 +52,9 @@ function availableFormats(data) {
   const [json, text, cbor] = [asJson(data), asText(data), asCbor(data)];
   const found = [["Hex", asHex(data)]];
   if (text !== null) found.unshift(["Text", text]);
-  if (cbor !== null) (/^[[{]/.test(cbor) && data[0] > 0x7f ? found.unshift.bind(found) : found.push.bind(found))(["CBOR", cbor]);
+  if (cbor !== null) {
+    (/^[[{]/.test(cbor) && data[0] > 0x7f ? found.unshift.bind(found) : found.push.bind(found))(["CBOR", cbor]);
+  }
   if (json !== null) found.unshift(["JSON", json]);
   return found;
 }
@@ -60,7 +62,9 @@ function availableFormats(data) {
 /** Name the schema of a key or value, or say why it was not decoded. Other binary data can look as if it had one. */
 function schemaText({ schema_id: id, subject, version, error }) {
   if (error) return h("span", { class: "quiet" }, `not decoded: ${error}`);
-  return subject ? [h("a", { href: pageUrl(["schemas", subject], { version }) }, `${subject}, version ${version}`), ` (ID ${id})`] : `ID ${id}`;
+  return subject
+    ? [h("a", { href: pageUrl(["schemas", subject], { version }) }, `${subject}, version ${version}`), ` (ID ${id})`]
+    : `ID ${id}`;
 }
 
 /** Show a value with one tab per format. `json` is the value as its schema decodes it. */
@@ -69,12 +73,28 @@ function viewer(value, json) {
   const found = availableFormats(toBytes(value));
   if (json) found.unshift(["Decoded", asJson(toBytes(json)) ?? json]);
   const content = h("pre", { class: "content", tabIndex: 0, role: "tabpanel" });
-  const tabs = found.map(([name]) => h("button", { type: "button", role: "tab", on: { click: () => { chosenFormat = name; show(name); } } }, name));
+  const tabs = found.map(([name]) =>
+    h("button", {
+      type: "button",
+      role: "tab",
+      on: {
+        click: () => {
+          chosenFormat = name;
+          show(name);
+        },
+      },
+    }, name)
+  );
   function show(name) {
     const text = (found.find(([format]) => format === name) ?? found[0])[1];
     for (const tab of tabs) tab.setAttribute("aria-selected", String(tab.textContent === name));
     content.className = `content ${name.toLowerCase()}`;
-    setChildren(content, text.length > MAX_CHARACTERS ? `${text.slice(0, MAX_CHARACTERS)}\n... ${count(text.length - MAX_CHARACTERS)} more characters` : text);
+    setChildren(
+      content,
+      text.length > MAX_CHARACTERS
+        ? `${text.slice(0, MAX_CHARACTERS)}\n... ${count(text.length - MAX_CHARACTERS)} more characters`
+        : text,
+    );
   }
   show(found.some(([name]) => name === chosenFormat) ? chosenFormat : found[0][0]);
   return [h("div", { class: "tabs", role: "tablist", "aria-label": "Value format" }, tabs), content];
@@ -99,47 +119,103 @@ export function command(text) {
 
 /** Fetch a whole record. */
 async function loadRecord(topic, partition, offset, isolation) {
-  const { records: [found], more, held_back: heldBack, unavailable } = await get(`/v1/topics/${encodeURIComponent(topic)}/records?${new URLSearchParams({ partition, from: offset, limit: 1, dead_letters: 1, partial: 1, isolation_level: isolation || "read_committed" })}`);
+  const { records: [found], more, held_back: heldBack, unavailable } = await get(
+    `/v1/topics/${encodeURIComponent(topic)}/records?${new URLSearchParams({
+      partition,
+      from: offset,
+      limit: 1,
+      dead_letters: 1,
+      partial: 1,
+      isolation_level: isolation || "read_committed",
+    })}`,
+  );
   if (found?.offset === offset) return found;
-  if (unavailable.length || (!found && more)) throw Object.assign(new Error(unavailable[0]?.reason ?? "The broker did not read this record in time."), { isTransient: true });
+  if (unavailable.length || (!found && more)) {
+    throw Object.assign(new Error(unavailable[0]?.reason ?? "The broker did not read this record in time."), {
+      isTransient: true,
+    });
+  }
   if (heldBack?.[0].offset <= offset) throw new Error("This offset cannot be read until an open transaction ends.");
-  throw new Error(`Offset ${count(offset)} of partition ${partition} has no record. Retention or compaction may have removed it.`);
+  throw new Error(
+    `Offset ${count(offset)} of partition ${partition} has no record. Retention or compaction may have removed it.`,
+  );
 }
 
 /** The badge of a dead letter, or false for another record. */
-export const letterState = (record) => "waiting" in record && (record.waiting ? state("warn", "waiting") : state("off", "replayed or discarded"));
+export const letterState = (record) =>
+  "waiting" in record && (record.waiting ? state("warn", "waiting") : state("off", "replayed or discarded"));
 
 function replayCommand(record) {
-  const namesGroup = record.headers.some(([name, value]) => value && (name === "flyq-group" || name === "__dlq.errors.group"));
-  return command(flyq("dead-letters replay", record.topic, { "--only-failed-groups": namesGroup }, `${record.partition}:${record.offset}`));
+  const namesGroup = record.headers.some(([name, value]) =>
+    value && (name === "flyq-group" || name === "__dlq.errors.group")
+  );
+  return command(
+    flyq(
+      "dead-letters replay",
+      record.topic,
+      { "--only-failed-groups": namesGroup },
+      `${record.partition}:${record.offset}`,
+    ),
+  );
 }
 
 function details(record, commandText) {
   const { key: decodedKey, value: decodedValue } = record.decoded ?? {};
   const cutSizes = new Map(record.cut?.header_values);
-  const headers = record.headers.map(([name, value], index) => ({ name, value, text: value === null ? null : textOf(value), fullSize: cutSizes.get(index) }));
+  const headers = record.headers.map(([name, value], index) => ({
+    name,
+    value,
+    text: value === null ? null : textOf(value),
+    fullSize: cutSizes.get(index),
+  }));
   const isBlock = ({ name, text }) => text !== null && (name === "flyq-traceback" || text.includes("\n"));
-  const size = (name) => { const data = toBytes(record[name]); return data === null ? "null" : bytes(record.cut?.[name] ?? data.length); };
+  const size = (name) => {
+    const data = toBytes(record[name]);
+    return data === null ? "null" : bytes(record.cut?.[name] ?? data.length);
+  };
   const field = (value, fullSize) => {
     const cbor = value !== null && textOf(value) === null && cborOf(value);
-    return [h("code", {}, fieldText(value, fullSize, PANEL_HEX_BYTES)), cbor && h("div", { class: "quiet" }, "as CBOR: ", h("code", {}, cbor))];
+    return [
+      h("code", {}, fieldText(value, fullSize, PANEL_HEX_BYTES)),
+      cbor && h("div", { class: "quiet" }, "as CBOR: ", h("code", {}, cbor)),
+    ];
   };
   return [
-    headers.filter(isBlock).map(({ name, text, fullSize }) => [h("h3", {}, name === "flyq-traceback" ? "Traceback" : `header ${name}`, fullSize && ` (cut; ${bytes(fullSize)} in all)`), h("pre", { class: "content lines", tabIndex: 0 }, text)]),
+    headers.filter(isBlock).map((
+      { name, text, fullSize },
+    ) => [
+      h(
+        "h3",
+        {},
+        name === "flyq-traceback" ? "Traceback" : `header ${name}`,
+        fullSize && ` (cut; ${bytes(fullSize)} in all)`,
+      ),
+      h("pre", { class: "content lines", tabIndex: 0 }, text),
+    ]),
     record.waiting && replayCommand(record),
     h("br"),
     definitionList([
-      "waiting" in record && [h("a", { href: pageUrl(["dead-letters", record.topic]) }, "Dead letter"), letterState(record)],
+      "waiting" in record &&
+      [h("a", { href: pageUrl(["dead-letters", record.topic]) }, "Dead letter"), letterState(record)],
       ["Time", `${formatTime(record.timestamp, { withMillis: true, full: true })} ${TIME_ZONE}`],
       ["Key", decodedKey?.json ? h("code", {}, keyText(record)) : field(record.key, record.cut?.key)],
       decodedKey && ["Key schema", schemaText(decodedKey)],
       decodedValue && ["Value schema", schemaText(decodedValue)],
       ["Size", `key ${size("key")}, value ${size("value")}`],
-      ...headers.filter((header) => !isBlock(header)).map(({ name, value, fullSize }) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), field(value, fullSize)]),
+      ...headers.filter((header) => !isBlock(header)).map((
+        { name, value, fullSize },
+      ) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), field(value, fullSize)]),
     ]),
-    record.cut?.headers && notice(`The first ${count(headers.length)} of ${plural(record.cut.headers, "header")} are shown.`),
-    (record.cut?.value || decodedValue?.cut) && notice(`The first ${bytes(toBytes(record.cut?.value ? record.value : decodedValue.json).length)} are shown; use the command to read the full value.`),
-    viewer(record.value, decodedValue?.json), command(commandText),
+    record.cut?.headers &&
+    notice(`The first ${count(headers.length)} of ${plural(record.cut.headers, "header")} are shown.`),
+    (record.cut?.value || decodedValue?.cut) &&
+    notice(
+      `The first ${
+        bytes(toBytes(record.cut?.value ? record.value : decodedValue.json).length)
+      } are shown; use the command to read the full value.`,
+    ),
+    viewer(record.value, decodedValue?.json),
+    command(commandText),
   ];
 }
 
@@ -150,8 +226,24 @@ export const linkedRecord = (page) => /^\d+:\d+$/.exec(page.query.get("record"))
 export function recordPanel(page, topic, id, close, isolation = "") {
   const [partition, offset] = id.split(":").map(Number);
   const content = h("div", {}, notice("Loading"));
-  const commandText = flyq("consume", topic, { "-p": partition, "-o": offset, "-n": 1, "--isolation-level": isolation });
-  page.load(() => loadRecord(topic, partition, offset, isolation)).then((record) => details(record, commandText)).catch(errorNotice).then((parts) => setChildren(content, parts));
-  return h("section", { class: "record", "aria-label": "Record" },
-    h("header", {}, h("h2", {}, `${topic}-${partition} at ${count(offset)}`), h("button", { type: "button", class: "button", title: "Escape", on: { click: close } }, "Close")), content);
+  const commandText = flyq("consume", topic, {
+    "-p": partition,
+    "-o": offset,
+    "-n": 1,
+    "--isolation-level": isolation,
+  });
+  page.load(() => loadRecord(topic, partition, offset, isolation)).then((record) => details(record, commandText)).catch(
+    errorNotice,
+  ).then((parts) => setChildren(content, parts));
+  return h(
+    "section",
+    { class: "record", "aria-label": "Record" },
+    h(
+      "header",
+      {},
+      h("h2", {}, `${topic}-${partition} at ${count(offset)}`),
+      h("button", { type: "button", class: "button", title: "Escape", on: { click: close } }, "Close"),
+    ),
+    content,
+  );
 }

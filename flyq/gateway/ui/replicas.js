@@ -1,7 +1,13 @@
 // Replica placement and ISR membership.
 import { h } from "./dom.js";
 
-const ROLE_LABELS = { leads: "leader", synced: "in sync", copying: "being added", out: "out of sync", none: "no replica" };
+const ROLE_LABELS = {
+  leads: "leader",
+  synced: "in sync",
+  copying: "being added",
+  out: "out of sync",
+  none: "no replica",
+};
 
 export function role(partition, broker) {
   if (partition.leader === broker) return "leads";
@@ -11,18 +17,42 @@ export function role(partition, broker) {
 }
 
 /** Render a partition's replicas, ordered by broker ID. */
-export const replicas = (partition) => h("span", { class: "replicas" }, [...partition.replicas].sort((a, b) => a - b).map((broker) => {
-  const roleName = role(partition, broker);
-  return h("span", { class: `replica ${roleName}`, title: `broker ${broker} ${ROLE_LABELS[roleName]}` }, String(broker), h("span", { class: "unseen" }, ` ${ROLE_LABELS[roleName]}`));
-}));
+export const replicas = (partition) =>
+  h(
+    "span",
+    { class: "replicas" },
+    [...partition.replicas].sort((a, b) => a - b).map((broker) => {
+      const roleName = role(partition, broker);
+      return h(
+        "span",
+        { class: `replica ${roleName}`, title: `broker ${broker} ${ROLE_LABELS[roleName]}` },
+        String(broker),
+        h("span", { class: "unseen" }, ` ${ROLE_LABELS[roleName]}`),
+      );
+    }),
+  );
 
 /** Render a broker's role in each partition as a square, or as counts if there are many partitions. */
 export function cells(partitions, broker, maxCells = 24) {
   const roles = partitions.map((partition) => role(partition, broker));
   const countOf = (roleName) => roles.filter((other) => other === roleName).length;
-  const summary = ["leads", "synced", "copying", "out"].filter(countOf).map((roleName) => `${countOf(roleName)} ${ROLE_LABELS[roleName]}`).join(", ") || "no replicas";
+  const summary =
+    ["leads", "synced", "copying", "out"].filter(countOf).map((roleName) =>
+      `${countOf(roleName)} ${ROLE_LABELS[roleName]}`
+    ).join(", ") || "no replicas";
   if (partitions.length > maxCells) return h("span", { class: countOf("out") ? "state bad" : "" }, summary);
-  return h("span", { class: "cells", role: "img", "aria-label": summary, title: summary }, roles.map((roleName) => h("i", { class: `cell ${roleName}` })));
+  return h(
+    "span",
+    { class: "cells", role: "img", "aria-label": summary, title: summary },
+    roles.map((roleName) => h("i", { class: `cell ${roleName}` })),
+  );
 }
 
-export const legend = () => h("div", { class: "key" }, Object.entries(ROLE_LABELS).filter(([roleName]) => roleName !== "none").map(([roleName, label]) => h("span", {}, h("i", { class: `cell ${roleName}` }), label)));
+export const legend = () =>
+  h(
+    "div",
+    { class: "key" },
+    Object.entries(ROLE_LABELS).filter(([roleName]) => roleName !== "none").map(([roleName, label]) =>
+      h("span", {}, h("i", { class: `cell ${roleName}` }), label)
+    ),
+  );

@@ -7,7 +7,15 @@ const PARTITIONS_PER_REQUEST = 64;
 /** Partitions that share a cursor. With `partitions` null, it is an index lookup in the whole topic. */
 class Source {
   constructor(partitions, parameters) {
-    Object.assign(this, { partitions, parameters, cursor: "", requests: 0, more: true, timedOut: false, lastRank: -Infinity });
+    Object.assign(this, {
+      partitions,
+      parameters,
+      cursor: "",
+      requests: 0,
+      more: true,
+      timedOut: false,
+      lastRank: -Infinity,
+    });
   }
 }
 
@@ -25,27 +33,44 @@ export class Search {
     this.matches = [];
     /** For each partition in the search: its offsets, the number that remain (null if unknown), and what could not be read. */
     this.states = new Map();
-    if (request.partition !== null) { this.start([request.partition]); return; }
+    if (request.partition !== null) {
+      this.start([request.partition]);
+      return;
+    }
     if (this.isLookup) this.addSources(null);
     this.cover(partitionCount);
   }
 
-  get records() { return this.matches.slice(0, this.wanted).map((match) => match.record); }
+  get records() {
+    return this.matches.slice(0, this.wanted).map((match) => match.record);
+  }
 
-  get ranges() { return [...this.states.values()]; }
+  get ranges() {
+    return [...this.states.values()];
+  }
 
-  get unavailable() { return this.ranges.filter((state) => state.failure !== null); }
+  get unavailable() {
+    return this.ranges.filter((state) => state.failure !== null);
+  }
 
-  get heldBack() { return this.ranges.map((state) => state.heldBack).filter(Boolean); }
+  get heldBack() {
+    return this.ranges.map((state) => state.heldBack).filter(Boolean);
+  }
 
   /** For each partition with records that could not be decoded: their number (null if unknown), and the first one. */
-  get undecoded() { return this.ranges.map((state) => state.undecoded).filter(Boolean); }
+  get undecoded() {
+    return this.ranges.map((state) => state.undecoded).filter(Boolean);
+  }
 
   /** Whether further requests could still change `records`. */
-  get isUnfinished() { return this.sources.some((source) => this.needs(source)); }
+  get isUnfinished() {
+    return this.sources.some((source) => this.needs(source));
+  }
 
   /** Whether there may be matches after `records`. */
-  get hasMore() { return this.matches.length > this.wanted || this.sources.some((source) => source.more); }
+  get hasMore() {
+    return this.matches.length > this.wanted || this.sources.some((source) => source.more);
+  }
 
   /** Send requests while they are needed. After `ms`, only partitions that have had no request yet get one. */
   async run(ms, isCancelled, onProgress = () => {}) {
@@ -61,7 +86,9 @@ export class Search {
   }
 
   /** Return a new search with the same query. */
-  again() { return new Search(this.request, this.states.size, this.wanted); }
+  again() {
+    return new Search(this.request, this.states.size, this.wanted);
+  }
 
   /** Search the partitions that failed from the beginning again. */
   retry() {
@@ -73,11 +100,22 @@ export class Search {
   /** Include all of the topic's partitions, whose number can grow while the page is open. */
   cover(partitionCount) {
     const added = Array.from({ length: partitionCount - this.states.size }, (_, index) => this.states.size + index);
-    if (this.isLookup) this.reset(added); else this.start(added);
+    if (this.isLookup) this.reset(added);
+    else this.start(added);
   }
 
   reset(partitions) {
-    for (const partition of partitions) this.states.set(partition, { partition, low: 0, remaining: null, failure: null, heldBack: null, undecoded: null, rank: -Infinity });
+    for (const partition of partitions) {
+      this.states.set(partition, {
+        partition,
+        low: 0,
+        remaining: null,
+        failure: null,
+        heldBack: null,
+        undecoded: null,
+        rank: -Infinity,
+      });
+    }
   }
 
   start(partitions) {
@@ -90,7 +128,9 @@ export class Search {
   addSources(partitions) {
     const { parameters } = this.request;
     const without = (omitted) => [...parameters].filter(([name]) => name !== omitted);
-    const queries = this.isLookup && parameters.has("value_hex") ? [without("value_hex"), without("value")] : [parameters];
+    const queries = this.isLookup && parameters.has("value_hex")
+      ? [without("value_hex"), without("value")]
+      : [parameters];
     this.sources.push(...queries.map((query) => new Source(partitions, query)));
   }
 
@@ -109,14 +149,23 @@ export class Search {
 
   add(source, response) {
     if (this.request.partition === null) this.cover(response.partition_count);
-    if (this.isLookup) this.advanceLookup(source, response); else this.advance(response);
-    for (const { partition, reason } of response.unavailable) Object.assign(this.states.get(partition), { remaining: null, failure: reason });
+    if (this.isLookup) this.advanceLookup(source, response);
+    else this.advance(response);
+    for (const { partition, reason } of response.unavailable) {
+      Object.assign(this.states.get(partition), { remaining: null, failure: reason });
+    }
     this.noteTransactions(source, response);
     for (const entry of response.undecoded ?? []) {
       const state = this.states.get(entry.partition);
-      if (state.undecoded) state.undecoded.records &&= state.undecoded.records + entry.records; else state.undecoded = entry;
+      if (state.undecoded) state.undecoded.records &&= state.undecoded.records + entry.records;
+      else state.undecoded = entry;
     }
-    Object.assign(source, { cursor: response.cursor, requests: source.requests + 1, more: response.more ?? response.cursor !== "", timedOut: response.timed_out });
+    Object.assign(source, {
+      cursor: response.cursor,
+      requests: source.requests + 1,
+      more: response.more ?? response.cursor !== "",
+      timedOut: response.timed_out,
+    });
     // Only the latest response counts: one that timed out may have omitted partitions with earlier records.
     source.lastRank = -Infinity;
     for (const record of response.records) {
@@ -140,7 +189,10 @@ export class Search {
     const offsets = new Map(cursor.split(",").map((part) => part.split(":").map(Number)));
     for (const { partition, low, high } of partitions) {
       const offset = offsets.get(partition);
-      Object.assign(this.states.get(partition), { low, remaining: Math.max(0, this.backwards ? offset - low : high - offset) });
+      Object.assign(this.states.get(partition), {
+        low,
+        remaining: Math.max(0, this.backwards ? offset - low : high - offset),
+      });
     }
   }
 

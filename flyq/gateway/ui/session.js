@@ -18,7 +18,10 @@ async function logOut({ currentTarget: button }) {
   isLeaving = true;
   // With the page's policy, no-referrer, a browser may send `Origin: null`, which the broker refuses.
   const response = await fetch("/logout", { method: "POST", referrerPolicy: "same-origin" }).catch(() => null);
-  if (response?.ok) { location.replace("/login"); return; }
+  if (response?.ok) {
+    location.replace("/login");
+    return;
+  }
   isLeaving = false;
   setChildren(button, "Still logged in; try again");
 }
@@ -26,17 +29,27 @@ async function logOut({ currentTarget: button }) {
 /** Show the current user. If the session has ended or changed, reload, so that the broker can ask for a login. */
 export async function showSession() {
   // A proxy for single sign-on refuses with its own response.
-  const session = await get("/v1/session").catch((error) => (REFUSALS.includes(error.name) || error.status === 401 ? { user: null } : null));
+  const session = await get("/v1/session").catch((
+    error,
+  ) => (REFUSALS.includes(error.name) || error.status === 401 ? { user: null } : null));
   if (!session || isLeaving) return;
   const access = JSON.stringify([session.user, session.hidden]);
-  if (access !== (shownAccess ??= access)) { location.reload(); return; }
+  if (access !== (shownAccess ??= access)) {
+    location.reload();
+    return;
+  }
   for (const kind of session.hidden ?? []) hidden.add(kind);
   if (hidden.has("topic") || hidden.has("cluster")) hidden.add("subject"); // a subject has the ACLs of its topic or of the cluster
   sessionLine.hidden = !session.user;
   // A browser or proxy sends a certificate or header again by itself, so only a cookie can be logged out.
   setChildren(
     sessionLine,
-    h("span", { class: "user", title: `${session.user}, logged in with ${CREDENTIALS[session.credential]}` }, h("span", { class: "unseen" }, "Logged in as "), session.user),
+    h(
+      "span",
+      { class: "user", title: `${session.user}, logged in with ${CREDENTIALS[session.credential]}` },
+      h("span", { class: "unseen" }, "Logged in as "),
+      session.user,
+    ),
     session.can_log_out && h("button", { type: "button", class: "plain", on: { click: logOut } }, "Log out"),
   );
 }
@@ -46,14 +59,24 @@ export async function watchSession() {
   for (await showSession(); shownAccess === null; await showSession()) await pause(CHECK_MS);
   const check = () => (document.hidden ? null : showSession());
   document.addEventListener("visibilitychange", check);
-  (async () => { for (;;) { await pause(CHECK_MS); await check(); } })();
+  (async () => {
+    for (;;) {
+      await pause(CHECK_MS);
+      await check();
+    }
+  })();
 }
 
 /** Return one note on those of `kinds` that are hidden, or false if none is. */
 export function hiddenNote(kinds) {
   const concerned = kinds.filter((kind) => hidden.has(kind));
   const names = concerned.map((kind) => KINDS[kind]).filter(Boolean);
-  return concerned.length > 0 && h("p", { class: "notice access" },
-    names.length > 0 && `You see only the ${new Intl.ListFormat("en-GB").format(names)} that you may describe. `,
-    concerned.includes("cluster") && "Brokers, traffic, clients, the list of dead letters and activity are hidden, because you may not describe the cluster.");
+  return concerned.length > 0 &&
+    h(
+      "p",
+      { class: "notice access" },
+      names.length > 0 && `You see only the ${new Intl.ListFormat("en-GB").format(names)} that you may describe. `,
+      concerned.includes("cluster") &&
+        "Brokers, traffic, clients, the list of dead letters and activity are hidden, because you may not describe the cluster.",
+    );
 }

@@ -13,7 +13,9 @@ export const orUnknown = (draw) => (value, ...more) => (value ? draw(value, ...m
 export const notice = (text, ...more) => h("p", { class: "notice" }, text, ...more);
 
 /** A missing permission is no fault, so it is only a note. */
-export const errorNotice = (error) => (error.name === "NotAuthorized"
+export const errorNotice = (
+  error,
+) => (error.name === "NotAuthorized"
   ? h("p", { class: "notice access" }, "Hidden from you: ", message(error.message))
   : h("p", { class: "notice bad", role: "alert" }, message(error.message ?? String(error))));
 
@@ -21,30 +23,64 @@ export const errorNotice = (error) => (error.name === "NotAuthorized"
 export function heldBackNotice(topic, heldBack = []) {
   const [first] = heldBack;
   const offsets = heldBack.reduce((sum, { offset, end }) => sum + end - offset, 0);
-  return first && h("p", { class: "notice access held" },
-    `Reading stopped at offset ${count(first.offset)} of partition ${first.partition}${heldBack.length > 1 ? ` and in ${plural(heldBack.length - 1, "other partition")}` : ""}, where `,
-    h("a", { href: pageUrl(["transactions"], { search: `${topic}-${first.partition}` }) }, "a transaction is open"), `. This leaves ${plural(offsets, "offset")} unread.`);
+  return first &&
+    h(
+      "p",
+      { class: "notice access held" },
+      `Reading stopped at offset ${count(first.offset)} of partition ${first.partition}${
+        heldBack.length > 1 ? ` and in ${plural(heldBack.length - 1, "other partition")}` : ""
+      }, where `,
+      h("a", { href: pageUrl(["transactions"], { search: `${topic}-${first.partition}` }) }, "a transaction is open"),
+      `. This leaves ${plural(offsets, "offset")} unread.`,
+    );
 }
 
 /** Render `[name, value]` pairs, skipping falsy entries. */
-export const definitionList = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+export const definitionList = (pairs) =>
+  h(
+    "dl",
+    { class: "facts" },
+    pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
+  );
 
 /** The codes of problems that block clients. The others are less urgent. */
-export const CRITICAL_CODES = new Set(["broker-fenced", "offline", "leaderless", "broker-failed", "no-controller", "quorum", "damaged-data", "data-loss", "broker-unreachable", "disk-full", "disk-stalled", "under-min-isr", "transaction-markers", "remote-store"]);
+export const CRITICAL_CODES = new Set([
+  "broker-fenced",
+  "offline",
+  "leaderless",
+  "broker-failed",
+  "no-controller",
+  "quorum",
+  "damaged-data",
+  "data-loss",
+  "broker-unreachable",
+  "disk-full",
+  "disk-stalled",
+  "under-min-isr",
+  "transaction-markers",
+  "remote-store",
+]);
 
 /** More problems of one kind count as one, because they usually share a cause such as a failed broker. */
 export const MAX_LISTED_PER_KIND = 3;
 
 /** Count the problems to display. `counts` maps each problem code to its number of occurrences. */
-export const problemCount = (counts) => Object.values(counts ?? {}).reduce((sum, total) => sum + (total > MAX_LISTED_PER_KIND ? 1 : total), 0);
+export const problemCount = (counts) =>
+  Object.values(counts ?? {}).reduce((sum, total) => sum + (total > MAX_LISTED_PER_KIND ? 1 : total), 0);
 
 /** Summarize partition problems by kind in one badge, coloured by the most severe. */
 export function problemSummary(problems) {
   const kinds = new Map();
   for (const problem of problems) kinds.set(problem.kind, (kinds.get(problem.kind) ?? 0) + 1);
   if (!kinds.size) return state("ok", "healthy");
-  const labels = [...kinds].map(([kind, total]) => `${total > 1 ? `${total} ` : ""}${kind.replace("-min-isr", " min ISR").replaceAll("-", " ")}`);
-  return state([...kinds.keys()].some((kind) => CRITICAL_CODES.has(kind)) ? "bad" : "warn", labels.join(", "), problems.map((problem) => problem.reason).join("\n"));
+  const labels = [...kinds].map(([kind, total]) =>
+    `${total > 1 ? `${total} ` : ""}${kind.replace("-min-isr", " min ISR").replaceAll("-", " ")}`
+  );
+  return state(
+    [...kinds.keys()].some((kind) => CRITICAL_CODES.has(kind)) ? "bad" : "warn",
+    labels.join(", "),
+    problems.map((problem) => problem.reason).join("\n"),
+  );
 }
 
 /** Percent-encode an ID that a broker has displayed, with `\xNN` for backslashes and bytes that are not UTF-8. */
@@ -56,7 +92,9 @@ export function linkFor(subject) {
   if (subject.startsWith("client ")) return "#/clients";
   if (subject.startsWith("group ")) return `#/groups/${encodedId(subject.slice("group ".length))}`;
   if (subject.startsWith("topic ")) return `#/dead-letters/${encodeURIComponent(subject.slice("topic ".length))}`;
-  if (subject.startsWith("transaction ")) return pageUrl(["transactions"], { selected: subject.slice("transaction ".length) });
+  if (subject.startsWith("transaction ")) {
+    return pageUrl(["transactions"], { selected: subject.slice("transaction ".length) });
+  }
   const found = /^(.+)-\d+$/.exec(subject);
   return found ? `#/topics/${encodeURIComponent(found[1])}` : null;
 }

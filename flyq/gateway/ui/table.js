@@ -1,5 +1,5 @@
 // Virtualized tables: only visible rows are in the document.
-import { arrange, breakable, h, visibleText, setChildren } from "./dom.js";
+import { arrange, breakable, h, setChildren, visibleText } from "./dom.js";
 
 const ROW_HEIGHT = 38;
 const OVERSCAN_ROWS = 12;
@@ -27,7 +27,10 @@ export class Table {
     this.table = h("table", {}, h("caption", { class: "unseen" }, label), h("thead", {}, this.head), this.body);
     this.emptyNotice = h("p", { class: "notice", hidden: true }, empty);
     this.node = h("div", { class: "table" }, this.table, this.emptyNotice);
-    this.scheduleDraw = () => { cancelAnimationFrame(this.frame); this.frame = requestAnimationFrame(() => this.draw()); };
+    this.scheduleDraw = () => {
+      cancelAnimationFrame(this.frame);
+      this.frame = requestAnimationFrame(() => this.draw());
+    };
     addEventListener("scroll", this.scheduleDraw, { passive: true });
     addEventListener("resize", this.scheduleDraw);
   }
@@ -38,7 +41,9 @@ export class Table {
   }
 
   title(column, index) {
-    const name = column.by ? h("button", { type: "button", on: { click: () => this.sort(index) } }, column.title) : column.title;
+    const name = column.by
+      ? h("button", { type: "button", on: { click: () => this.sort(index) } }, column.title)
+      : column.title;
     return h("th", { scope: "col", class: columnClasses(column) }, name);
   }
 
@@ -61,9 +66,17 @@ export class Table {
       const { index, descending } = this.sorted;
       const by = this.columns[index].by;
       const direction = descending ? -1 : 1;
-      this.rows = [...rows].sort((a, b) => { const left = by(a), right = by(b); return left === right ? 0 : (left > right ? 1 : -1) * direction; });
+      this.rows = [...rows].sort((a, b) => {
+        const left = by(a), right = by(b);
+        return left === right ? 0 : (left > right ? 1 : -1) * direction;
+      });
     }
-    [...this.head.children].forEach((cell, index) => cell.setAttribute("aria-sort", this.sorted?.index === index ? (this.sorted.descending ? "descending" : "ascending") : "none"));
+    [...this.head.children].forEach((cell, index) =>
+      cell.setAttribute(
+        "aria-sort",
+        this.sorted?.index === index ? (this.sorted.descending ? "descending" : "ascending") : "none",
+      )
+    );
     this.table.setAttribute("aria-rowcount", rows.length + 1);
     this.table.classList.toggle("virtualized", rows.length > MAX_UNVIRTUALIZED_ROWS);
     this.table.hidden = !rows.length;
@@ -81,11 +94,17 @@ export class Table {
     if (this.rows.length <= MAX_UNVIRTUALIZED_ROWS) return [0, this.rows.length];
     const top = this.body.getBoundingClientRect().top;
     const first = Math.max(0, Math.floor(-top / ROW_HEIGHT) - OVERSCAN_ROWS);
-    return [Math.min(first, this.rows.length), Math.min(this.rows.length, first + Math.ceil(innerHeight / ROW_HEIGHT) + 2 * OVERSCAN_ROWS)];
+    return [
+      Math.min(first, this.rows.length),
+      Math.min(this.rows.length, first + Math.ceil(innerHeight / ROW_HEIGHT) + 2 * OVERSCAN_ROWS),
+    ];
   }
 
   draw() {
-    if (!this.node.isConnected && this.rows.length > MAX_UNVIRTUALIZED_ROWS) { requestAnimationFrame(() => this.node.isConnected && this.draw()); return; }
+    if (!this.node.isConnected && this.rows.length > MAX_UNVIRTUALIZED_ROWS) {
+      requestAnimationFrame(() => this.node.isConnected && this.draw());
+      return;
+    }
     const [first, last] = this.range();
     const visible = new Map();
     const elements = [];
@@ -122,14 +141,20 @@ export class Table {
       const fingerprint = typeof value === "object" ? JSON.stringify(value) : value;
       if (rendered.drawn[columnIndex] === fingerprint && fingerprint !== undefined) return;
       rendered.drawn[columnIndex] = fingerprint;
-      if (column.wraps) setChildren(rendered.cells[columnIndex], wrapped(column.draw ? column.draw(value, row) : value ?? "–"));
-      else if (column.draw) setChildren(rendered.cells[columnIndex], column.draw(value, row));
-      else { rendered.cells[columnIndex].textContent = visibleText(value ?? "–"); rendered.cells[columnIndex].title = column.numeric ? "" : visibleText(value ?? ""); }
+      if (column.wraps) {
+        setChildren(rendered.cells[columnIndex], wrapped(column.draw ? column.draw(value, row) : value ?? "–"));
+      } else if (column.draw) setChildren(rendered.cells[columnIndex], column.draw(value, row));
+      else {
+        rendered.cells[columnIndex].textContent = visibleText(value ?? "–");
+        rendered.cells[columnIndex].title = column.numeric ? "" : visibleText(value ?? "");
+      }
     });
     if (this.open) {
       const more = this.open(row);
       if (!more) rendered.more = null;
-      else if (rendered.more?.firstChild.firstChild !== more) rendered.more = h("tr", { class: "more" }, h("td", { colSpan: this.columns.length }, more));
+      else if (rendered.more?.firstChild.firstChild !== more) {
+        rendered.more = h("tr", { class: "more" }, h("td", { colSpan: this.columns.length }, more));
+      }
     }
   }
 
@@ -146,7 +171,10 @@ export class Table {
 
   focus(index) {
     const find = () => this.rendered.get(this.key(this.rows[index]))?.line.querySelector("a, button");
-    if (!find()) { scrollBy(0, this.body.getBoundingClientRect().top + index * ROW_HEIGHT - innerHeight / 2); this.draw(); }
+    if (!find()) {
+      scrollBy(0, this.body.getBoundingClientRect().top + index * ROW_HEIGHT - innerHeight / 2);
+      this.draw();
+    }
     find()?.focus();
   }
 }
@@ -163,7 +191,11 @@ function wrapped(content) {
   return node;
 }
 
-const columnClasses = (column) => [column.numeric && "num", column.hideIfNarrow && "low", column.kind].filter(Boolean).join(" ");
+const columnClasses = (column) =>
+  [column.numeric && "num", column.hideIfNarrow && "low", column.kind].filter(Boolean).join(" ");
 
 /** Draw a value, and that for the other tier if the topic is tiered. */
-export const withTier = (format, label) => ([value, other]) => [format(value), other !== undefined && h("span", { class: "quiet" }, ` (${label} ${format(other)})`)];
+export const withTier = (format, label) => ([value, other]) => [
+  format(value),
+  other !== undefined && h("span", { class: "quiet" }, ` (${label} ${format(other)})`),
+];

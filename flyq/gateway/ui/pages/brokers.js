@@ -1,6 +1,6 @@
 // Broker details and the Raft quorum.
 import { h, setChildren } from "../dom.js";
-import { bytes, bytesPerSecond, formatTime, count, duration, plural, micros } from "../format.js";
+import { bytes, bytesPerSecond, count, duration, formatTime, micros, plural } from "../format.js";
 import { History } from "../history.js";
 import { message } from "../markdown.js";
 import { BYTES, Plot } from "../plot.js";
@@ -11,12 +11,28 @@ const p99 = (latency) => micros(latency.count ? latency.p99_us : -1);
 
 const VOTERS = [
   { title: "Broker", of: (row) => row.broker_id, by: (row) => row.broker_id },
-  { title: "Role", of: (row) => row.raft.error ? ["bad", "unreachable"] : [row.raft.role === "leader" ? "ok" : "off", row.raft.role], draw: ([kind, text]) => (kind === "ok" ? h("strong", {}, text) : kind === "bad" ? state("bad", text) : text) },
+  {
+    title: "Role",
+    of: (row) => row.raft.error ? ["bad", "unreachable"] : [row.raft.role === "leader" ? "ok" : "off", row.raft.role],
+    draw: ([kind, text]) => (kind === "ok" ? h("strong", {}, text) : kind === "bad" ? state("bad", text) : text),
+  },
   { title: "Term", numeric: true, of: (row) => count(row.raft.term) },
   { title: "Committed", numeric: true, hideIfNarrow: true, of: (row) => count(row.raft.commit) },
   { title: "Applied", numeric: true, of: (row) => count(row.raft.applied) },
   { title: "Flushed", numeric: true, hideIfNarrow: true, of: (row) => count(row.raft.durable) },
-  { title: "Voting", of: (row) => row.raft.error ? "–" : !row.voter ? "no: observer" : row.raft.writer_stalled ? "no: disk stalled" : row.raft.full ? "yes" : "no: catching up" },
+  {
+    title: "Voting",
+    of: (row) =>
+      row.raft.error
+        ? "–"
+        : !row.voter
+        ? "no: observer"
+        : row.raft.writer_stalled
+        ? "no: disk stalled"
+        : row.raft.full
+        ? "yes"
+        : "no: catching up",
+  },
 ];
 
 class Broker {
@@ -27,33 +43,77 @@ class Broker {
     this.reasonList = h("div");
     this.facts = h("div");
     this.plot = new Plot({ title: "Bytes in", format: bytesPerSecond, units: BYTES });
-    this.node = h("section", { class: "panel" }, h("header", {}, this.title, this.state), this.reasonList, this.plot.node, h("br"), this.facts);
+    this.node = h(
+      "section",
+      { class: "panel" },
+      h("header", {}, this.title, this.state),
+      this.reasonList,
+      this.plot.node,
+      h("br"),
+      this.facts,
+    );
   }
 
   set(row, controller) {
     const about = row.about.error ? null : row.about;
-    const reasons = about ? [...about.reasons, ...about.notices].map((reason) => reason.text) : [row.about.error.message];
-    setChildren(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : row.demoted ? state("warn", "demoted") : row.slow ? state("warn", "slow") : row.draining ? state("warn", "draining") : state("ok", "live"));
+    const reasons = about
+      ? [...about.reasons, ...about.notices].map((reason) => reason.text)
+      : [row.about.error.message];
+    setChildren(
+      this.state,
+      !about
+        ? state("bad", "unreachable")
+        : row.fenced
+        ? state("bad", "fenced")
+        : reasons.length
+        ? state("warn", "needs attention")
+        : row.demoted
+        ? state("warn", "demoted")
+        : row.slow
+        ? state("warn", "slow")
+        : row.draining
+        ? state("warn", "draining")
+        : state("ok", "live"),
+    );
     setChildren(this.reasonList, reasons.map((text) => h("p", { class: "notice bad" }, message(text))));
-    setChildren(this.facts, definitionList([
-      ["Address", row.port ? `${row.host}:${row.port}` : "none on this listener"],
-      row.rack && ["Rack", row.rack],
-      row.slow && ["Likely cause", row.slow === "cpu" ? "CPU" : row.slow],
-      row.suspension && ["Automatic demotion", `suspended for ${plural(Math.ceil(row.suspension_ms / 60000), "minute")} (${row.suspension})`],
-      ["Role", row.broker_id === controller ? h("strong", {}, "controller") : row.voter ? "follower" : "observer"],
-      ["Leaders", `${count(row.leads)} of ${plural(row.replicas, "replica")}`],
-      ["In sync", row.in_sync === row.replicas ? "all" : state("warn", `${count(row.in_sync)} of ${count(row.replicas)}`)],
-      ...(about ? [
-        ["Disk free", about.disk_total > 0 ? `${bytes(about.disk_free)} of ${bytes(about.disk_total)}` : "–"],
-        ["Flush p99", p99(about.recent_fsync)],
-        ["Event loop lag p99", p99(about.recent_loop_lag)],
-        ["Memory", bytes(about.resident_bytes)],
-        ["Connections", count(about.connections)],
-        ["Started", formatTime(about.started_ms)],
-        ["Certificate", about.certificates.length ? `${duration(Math.min(...about.certificates.map((certificate) => certificate.expires_ms)) - about.wall_ms)} left` : "none"],
-        ["Version", about.version],
-      ] : []),
-    ]));
+    setChildren(
+      this.facts,
+      definitionList([
+        ["Address", row.port ? `${row.host}:${row.port}` : "none on this listener"],
+        row.rack && ["Rack", row.rack],
+        row.slow && ["Likely cause", row.slow === "cpu" ? "CPU" : row.slow],
+        row.suspension &&
+        [
+          "Automatic demotion",
+          `suspended for ${plural(Math.ceil(row.suspension_ms / 60000), "minute")} (${row.suspension})`,
+        ],
+        ["Role", row.broker_id === controller ? h("strong", {}, "controller") : row.voter ? "follower" : "observer"],
+        ["Leaders", `${count(row.leads)} of ${plural(row.replicas, "replica")}`],
+        [
+          "In sync",
+          row.in_sync === row.replicas ? "all" : state("warn", `${count(row.in_sync)} of ${count(row.replicas)}`),
+        ],
+        ...(about
+          ? [
+            ["Disk free", about.disk_total > 0 ? `${bytes(about.disk_free)} of ${bytes(about.disk_total)}` : "–"],
+            ["Flush p99", p99(about.recent_fsync)],
+            ["Event loop lag p99", p99(about.recent_loop_lag)],
+            ["Memory", bytes(about.resident_bytes)],
+            ["Connections", count(about.connections)],
+            ["Started", formatTime(about.started_ms)],
+            [
+              "Certificate",
+              about.certificates.length
+                ? `${
+                  duration(Math.min(...about.certificates.map((certificate) => certificate.expires_ms)) - about.wall_ms)
+                } left`
+                : "none",
+            ],
+            ["Version", about.version],
+          ]
+          : []),
+      ]),
+    );
   }
 }
 
@@ -63,21 +123,45 @@ export default function brokers(page) {
   const panels = h("div", { class: "panels" });
   const voters = new Table({ label: "Raft", columns: VOTERS, key: (row) => row.broker_id });
   page.cleanups.push(() => voters.close());
-  page.node.append(panels, history.note, h("h2", {}, "Raft"), h("p", { class: "quiet" }, "Raft replicates topics, leaders and configuration. Changes require a majority of the voters."), voters.node);
+  page.node.append(
+    panels,
+    history.note,
+    h("h2", {}, "Raft"),
+    h(
+      "p",
+      { class: "quiet" },
+      "Raft replicates topics, leaders and configuration. Changes require a majority of the voters.",
+    ),
+    voters.node,
+  );
   const brokerPanels = new Map();
-  const draw = () => { for (const broker of brokerPanels.values()) broker.plot.set(history.points("received_bytes", broker.id), page.isStale); };
+  const draw = () => {
+    for (const broker of brokerPanels.values()) {
+      broker.plot.set(history.points("received_bytes", broker.id), page.isStale);
+    }
+  };
   page.onStatusChange = () => {
-    if (page.isStale) for (const broker of brokerPanels.values()) setChildren(broker.state, state("off", "unknown"));
+    if (page.isStale) {
+      for (const broker of brokerPanels.values()) {
+        setChildren(broker.state, state("off", "unknown"));
+      }
+    }
     draw();
   };
   page.follow({
     "/v1/cluster/brokers": (response) => {
       for (const row of response.brokers) {
-        if (!brokerPanels.has(row.broker_id)) { brokerPanels.set(row.broker_id, new Broker(row.broker_id)); panels.append(brokerPanels.get(row.broker_id).node); }
+        if (!brokerPanels.has(row.broker_id)) {
+          brokerPanels.set(row.broker_id, new Broker(row.broker_id));
+          panels.append(brokerPanels.get(row.broker_id).node);
+        }
         brokerPanels.get(row.broker_id).set(row, response.controller);
       }
       for (const [id, broker] of brokerPanels) {
-        if (!response.brokers.some((row) => row.broker_id === id)) { broker.node.remove(); brokerPanels.delete(id); }
+        if (!response.brokers.some((row) => row.broker_id === id)) {
+          broker.node.remove();
+          brokerPanels.delete(id);
+        }
       }
       voters.set(response.brokers);
       draw();

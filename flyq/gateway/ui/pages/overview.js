@@ -1,7 +1,7 @@
 // Cluster health and recent metrics.
 import { h, setChildren } from "../dom.js";
 import { EventList } from "../events.js";
-import { bytesPerSecond, count, plural, micros, perSecond } from "../format.js";
+import { bytesPerSecond, count, micros, perSecond, plural } from "../format.js";
 import { Notices, Reasons } from "../health.js";
 import { History } from "../history.js";
 import { GROUP_COLUMNS, TREND_COLUMN } from "../lag.js";
@@ -12,12 +12,33 @@ import { problemCount } from "../status.js";
 import { Table } from "../table.js";
 
 const PLOTS = [
-  ["received_bytes", { title: "Bytes in", format: bytesPerSecond, units: BYTES, about: "Bytes produced, as stored in the log" }],
+  ["received_bytes", {
+    title: "Bytes in",
+    format: bytesPerSecond,
+    units: BYTES,
+    about: "Bytes produced, as stored in the log",
+  }],
   ["received_records", { title: "Records in", format: perSecond, about: "Records produced" }],
   ["sent_bytes", { title: "Bytes out", format: bytesPerSecond, units: BYTES, about: "Bytes fetched by consumers" }],
-  ["produce_p99_us", { title: "Produce p99", format: micros, sparse: true, about: "99th percentile of produce latency on the slowest broker" }],
-  ["fsync_p99_us", { title: "Flush p99", format: micros, sparse: true, about: "99th percentile of fsync latency on the slowest broker" }],
-  ["leader_changes", { title: "Leader changes", format: count, bars: true, sum: true, about: "Partition leader changes" }],
+  ["produce_p99_us", {
+    title: "Produce p99",
+    format: micros,
+    sparse: true,
+    about: "99th percentile of produce latency on the slowest broker",
+  }],
+  ["fsync_p99_us", {
+    title: "Flush p99",
+    format: micros,
+    sparse: true,
+    about: "99th percentile of fsync latency on the slowest broker",
+  }],
+  ["leader_changes", {
+    title: "Leader changes",
+    format: count,
+    bars: true,
+    sum: true,
+    about: "Partition leader changes",
+  }],
 ];
 
 /** Return the kind and the text of the headline. Only a user who sees everything can be told that all is well. */
@@ -30,25 +51,41 @@ function verdict(health, noticeCount) {
   return ["", noticeCount ? `The cluster is healthy, with ${plural(noticeCount, "notice")}` : "Everything is healthy"];
 }
 
-const clusterSize = (cluster) => [
-  plural(cluster.brokers.length, "broker"), plural(cluster.topics, "topic"), plural(cluster.partitions, "partition"),
-  ...(cluster.reassigning ? [`${count(cluster.reassigning)} being reassigned`] : []),
-  cluster.controller === null ? "no controller" : `broker ${cluster.controller} is the controller`,
-].join(" · ");
+const clusterSize = (cluster) =>
+  [
+    plural(cluster.brokers.length, "broker"),
+    plural(cluster.topics, "topic"),
+    plural(cluster.partitions, "partition"),
+    ...(cluster.reassigning ? [`${count(cluster.reassigning)} being reassigned`] : []),
+    cluster.controller === null ? "no controller" : `broker ${cluster.controller} is the controller`,
+  ].join(" · ");
 
 class LaggingGroups {
   constructor() {
     const empty = hidden.has("group") ? "None of the groups that you may see is behind." : "No group has lag.";
-    this.table = new Table({ label: "Groups with the most lag", key: (row) => row.path, columns: [...GROUP_COLUMNS, TREND_COLUMN], empty });
+    this.table = new Table({
+      label: "Groups with the most lag",
+      key: (row) => row.path,
+      columns: [...GROUP_COLUMNS, TREND_COLUMN],
+      empty,
+    });
     this.unmeasured = h("p", { class: "quiet" });
-    this.node = h("div", { class: "lagging", hidden: true }, h("h2", {}, "Groups with the most lag"), this.table.node, this.unmeasured);
+    this.node = h(
+      "div",
+      { class: "lagging", hidden: true },
+      h("h2", {}, "Groups with the most lag"),
+      this.table.node,
+      this.unmeasured,
+    );
   }
 
   set({ lagging, counts, offsets_left_out: leftOut }) {
     this.node.hidden = false;
     this.table.setPartial(Boolean(leftOut || counts["broker-unreachable"] || counts.leaderless));
     this.table.set(lagging);
-    const reason = hidden.has("cluster") ? "fully measured with your permissions" : "measured; groups in use come first";
+    const reason = hidden.has("cluster")
+      ? "fully measured with your permissions"
+      : "measured; groups in use come first";
     setChildren(this.unmeasured, leftOut ? `The lag of ${plural(leftOut, "committed offset")} is not ${reason}.` : "");
   }
 }
@@ -57,7 +94,13 @@ export default function overview(page) {
   document.title = "Overview · FlyQ";
   const healthTitle = h("h1", { class: "verdict off" }, "Loading");
   const size = h("p", { class: "sub" }, "\u00a0");
-  const [reasons, notices, lagging, events, history] = [new Reasons(), new Notices(), new LaggingGroups(), new EventList(), new History()];
+  const [reasons, notices, lagging, events, history] = [
+    new Reasons(),
+    new Notices(),
+    new LaggingGroups(),
+    new EventList(),
+    new History(),
+  ];
   const information = h("div", { class: "information", hidden: true }, h("h2", {}, "For information"), notices.node);
   let health = null;
   let clientNotices = [];
@@ -66,9 +109,23 @@ export default function overview(page) {
   const seesCluster = !hidden.has("cluster");
   page.cleanups.push(() => lagging.table.close());
   page.node.append(
-    h("div", { class: "head" }, h("div", { class: "words", "aria-live": "polite" }, healthTitle, size)), page.hiddenNote, page.errors, reasons.node, information,
-    h("div", {}, seesCluster && [metricsTitle, history.note, h("div", { class: "plots" }, plots.map(([, plot]) => plot.node))]), lagging.node,
-    h("div", {}, seesCluster && [h("h2", {}, "Recent activity"), events.node, h("p", {}, h("a", { href: "#/activity" }, "All activity"))]),
+    h("div", { class: "head" }, h("div", { class: "words", "aria-live": "polite" }, healthTitle, size)),
+    page.hiddenNote,
+    page.errors,
+    reasons.node,
+    information,
+    h(
+      "div",
+      {},
+      seesCluster && [metricsTitle, history.note, h("div", { class: "plots" }, plots.map(([, plot]) => plot.node))],
+    ),
+    lagging.node,
+    h(
+      "div",
+      {},
+      seesCluster &&
+        [h("h2", {}, "Recent activity"), events.node, h("p", {}, h("a", { href: "#/activity" }, "All activity"))],
+    ),
   );
   const draw = () => {
     for (const [field, plot] of plots) plot.set(history.points(field), page.isStale);
@@ -84,11 +141,22 @@ export default function overview(page) {
     healthTitle.className = `verdict ${kind}`;
     setChildren(healthTitle, text);
   }
-  page.onStatusChange = () => { showVerdict(); draw(); };
+  page.onStatusChange = () => {
+    showVerdict();
+    draw();
+  };
   page.follow({
-    [HEALTH]: (response) => { health = response; showVerdict(); reasons.set(response); lagging.set(response); },
+    [HEALTH]: (response) => {
+      health = response;
+      showVerdict();
+      reasons.set(response);
+      lagging.set(response);
+    },
     ...(seesCluster && {
-      "/v1/clients/notices": (response) => { clientNotices = response.notices; showVerdict(); },
+      "/v1/clients/notices": (response) => {
+        clientNotices = response.notices;
+        showVerdict();
+      },
       "/v1/cluster": (cluster) => setChildren(size, clusterSize(cluster)),
       ...history.handlers(page, draw),
       "/v1/activity?limit=6": (response) => events.set(response.events),

@@ -3,7 +3,7 @@ import { h, pageUrl } from "../dom.js";
 import { cells, legend } from "../replicas.js";
 import { orUnknown, problemSummary } from "../status.js";
 import { Table } from "../table.js";
-import { MAX_PARTITIONS_PER_RESPONSE, topicsToRequest, topicPicker, summary } from "./topics.js";
+import { MAX_PARTITIONS_PER_RESPONSE, summary, topicPicker, topicsToRequest } from "./topics.js";
 
 export default function partitions(page) {
   page.head("Partition health", { sub: "Each square shows the state of one partition's replica on a broker." });
@@ -13,20 +13,53 @@ export default function partitions(page) {
   let brokers = "";
   let rows = null;
   let debounceTimer = 0;
-  const { tools, changes } = topicPicker(page, (found) => { rows = found; table?.set(rows); });
+  const { tools, changes } = topicPicker(page, (found) => {
+    rows = found;
+    table?.set(rows);
+  });
   const partitionsOf = (row) => partitionsByTopic.get(row.name) ?? [];
-  const problemsOf = (row) => partitionsOf(row).flatMap((entry) => entry.problems.map(({ kind, reason }) => ({ kind, reason: `partition ${entry.partition}: ${reason}` })));
+  const problemsOf = (row) =>
+    partitionsOf(row).flatMap((entry) =>
+      entry.problems.map(({ kind, reason }) => ({ kind, reason: `partition ${entry.partition}: ${reason}` }))
+    );
 
   function build(ids) {
     table?.close();
     table = new Table({
-      label: "Partitions by topic and broker", key: (row) => row.name, empty: "No matching topics.",
+      label: "Partitions by topic and broker",
+      key: (row) => row.name,
+      empty: "No matching topics.",
       columns: [
-        { title: "Topic", wraps: true, of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name), by: (row) => row.name },
-        ...ids.map((id) => ({ title: `Broker ${id}`, of: (row) => partitionsOf(row).map((entry) => [entry.leader, entry.replicas, entry.isr]), draw: (_, row) => (row.partitions > MAX_PARTITIONS_PER_RESPONSE ? h("span", { class: "quiet" }, "too many to show") : cells(partitionsOf(row), id)) })),
-        { title: "State", of: (row) => page.knowsPartitions && (partitionsByTopic.has(row.name) ? problemsOf(row) : [row.leaderless, row.under_replicated]), draw: orUnknown((found, row) => (partitionsByTopic.has(row.name) ? problemSummary(found) : summary(found))), by: (row) => row.leaderless * 1e6 + row.under_replicated },
+        {
+          title: "Topic",
+          wraps: true,
+          of: (row) => row.name,
+          draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name),
+          by: (row) => row.name,
+        },
+        ...ids.map((id) => ({
+          title: `Broker ${id}`,
+          of: (row) => partitionsOf(row).map((entry) => [entry.leader, entry.replicas, entry.isr]),
+          draw: (
+            _,
+            row,
+          ) => (row.partitions > MAX_PARTITIONS_PER_RESPONSE
+            ? h("span", { class: "quiet" }, "too many to show")
+            : cells(partitionsOf(row), id)),
+        })),
+        {
+          title: "State",
+          of: (row) =>
+            page.knowsPartitions &&
+            (partitionsByTopic.has(row.name) ? problemsOf(row) : [row.leaderless, row.under_replicated]),
+          draw: orUnknown((found, row) => (partitionsByTopic.has(row.name) ? problemSummary(found) : summary(found))),
+          by: (row) => row.leaderless * 1e6 + row.under_replicated,
+        },
       ],
-      onVisibleRows: (visibleRows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0); },
+      onVisibleRows: (visibleRows) => {
+        clearTimeout(debounceTimer);
+        debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0);
+      },
     });
     slot.replaceChildren(table.node);
     if (rows) table.set(rows);
@@ -38,18 +71,28 @@ export default function partitions(page) {
       ...changes,
       "/v1/brokers": (response) => {
         const ids = response.brokers.map((broker) => broker.broker_id).sort((a, b) => a - b);
-        if (ids.join() !== brokers) { brokers = ids.join(); build(ids); }
+        if (ids.join() !== brokers) {
+          brokers = ids.join();
+          build(ids);
+        }
       },
-      ...(names.length ? { [`/v1/partitions/health?leaders=1&topics=${names.join(",")}`]: (response) => {
-        for (const name of names) partitionsByTopic.set(name, []);
-        for (const entry of response.partitions) partitionsByTopic.get(entry.topic)?.push(entry);
-        table?.draw();
-      } } : {}),
+      ...(names.length
+        ? {
+          [`/v1/partitions/health?leaders=1&topics=${names.join(",")}`]: (response) => {
+            for (const name of names) partitionsByTopic.set(name, []);
+            for (const entry of response.partitions) partitionsByTopic.get(entry.topic)?.push(entry);
+            table?.draw();
+          },
+        }
+        : {}),
     });
   }
 
   page.onStatusChange = () => table?.draw();
-  page.cleanups.push(() => { clearTimeout(debounceTimer); table?.close(); });
+  page.cleanups.push(() => {
+    clearTimeout(debounceTimer);
+    table?.close();
+  });
   page.node.append(tools, legend(), h("br"), slot);
   follow([]);
 }

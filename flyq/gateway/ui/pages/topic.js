@@ -1,11 +1,11 @@
 // A topic's partitions and configuration.
-import { h, setChildren, pageUrl } from "../dom.js";
-import { bytes, formatTime, count, duration, plural } from "../format.js";
+import { h, pageUrl, setChildren } from "../dom.js";
+import { bytes, count, duration, formatTime, plural } from "../format.js";
 import { GROUP_COLUMNS } from "../lag.js";
 import { get } from "../live.js";
 import { replicas } from "../replicas.js";
 import { hidden } from "../session.js";
-import { definitionList, notice, errorNotice, orUnknown, state, problemSummary } from "../status.js";
+import { definitionList, errorNotice, notice, orUnknown, problemSummary, state } from "../status.js";
 import { SUBJECT_COLUMNS, topicOf } from "../subjects.js";
 import { Table, withTier } from "../table.js";
 
@@ -24,7 +24,12 @@ const SEGMENTS = [
   { title: "Size", numeric: true, of: (row) => bytes(row.size) },
   { title: "Newest record", hideIfNarrow: true, of: (row) => formatTime(row.max_timestamp) },
   { title: "Index entries", numeric: true, of: (row) => count(row.index_entries) },
-  { title: "Indexed", hideIfNarrow: true, of: (row) => [row.index_strategy, row.stale], draw: ([strategy, stale]) => (stale ? state("warn", `${strategy}, rebuild pending`) : strategy) },
+  {
+    title: "Indexed",
+    hideIfNarrow: true,
+    of: (row) => [row.index_strategy, row.stale],
+    draw: ([strategy, stale]) => (stale ? state("warn", `${strategy}, rebuild pending`) : strategy),
+  },
   { title: "", of: (row) => (row.sealed ? "sealed" : "active") },
 ];
 
@@ -32,9 +37,22 @@ const INDEXES = [
   { title: "Index", of: (row) => row.kind },
   { title: "Entries", numeric: true, of: (row) => count(row.entries) },
   { title: "Size", numeric: true, of: (row) => bytes(row.size) },
-  { title: "Per 1,000 records", numeric: true, hideIfNarrow: true, of: (row) => row.entries_per_1000_records.toFixed(1) },
-  { title: "Not yet indexed", of: (row) => [row.stale_records, row.stale_ms], draw: ([records, ms]) => (records > 0 ? `${plural(records, "record")}, ${duration(ms)}` : "none") },
-  { title: "Gaps", of: (row) => (row.gap_count === 1 && row.stale_ms < INDEX_GRACE_MS ? [0] : [row.gap_count, row.gaps[0]?.reason]), draw: ([gaps, why]) => (gaps ? state("warn", `${count(gaps)}: ${why}`, why) : "none") },
+  {
+    title: "Per 1,000 records",
+    numeric: true,
+    hideIfNarrow: true,
+    of: (row) => row.entries_per_1000_records.toFixed(1),
+  },
+  {
+    title: "Not yet indexed",
+    of: (row) => [row.stale_records, row.stale_ms],
+    draw: ([records, ms]) => (records > 0 ? `${plural(records, "record")}, ${duration(ms)}` : "none"),
+  },
+  {
+    title: "Gaps",
+    of: (row) => (row.gap_count === 1 && row.stale_ms < INDEX_GRACE_MS ? [0] : [row.gap_count, row.gaps[0]?.reason]),
+    draw: ([gaps, why]) => (gaps ? state("warn", `${count(gaps)}: ${why}`, why) : "none"),
+  },
 ];
 
 /** Details of one partition, loaded on demand. */
@@ -42,10 +60,12 @@ async function details(page, node, entry) {
   const path = `/v1/topics/${encodeURIComponent(entry.topic)}`;
   const from = entry.partition ? `&after=${encodeURIComponent(`${entry.topic}:${entry.partition - 1}`)}` : "";
   try {
-    const [logs, indexes] = await page.load(() => Promise.all([
-      get(`${path}/partitions?segments=1${from}`),
-      get(`${path}/indexes?${entry.leader === null ? "" : `broker=${entry.leader}`}${from}`),
-    ]));
+    const [logs, indexes] = await page.load(() =>
+      Promise.all([
+        get(`${path}/partitions?segments=1${from}`),
+        get(`${path}/indexes?${entry.leader === null ? "" : `broker=${entry.leader}`}${from}`),
+      ])
+    );
     const log = logs.partitions.find((row) => row.partition === entry.partition);
     if (log?.error) throw new Error(log.error.message);
     const segments = new Table({ label: "Segments", columns: SEGMENTS, key: (row) => row.base_offset });
@@ -53,7 +73,13 @@ async function details(page, node, entry) {
     segments.set([...(log?.segments ?? [])].reverse().slice(0, MAX_SEGMENTS));
     const older = (log?.segments?.length ?? 0) - MAX_SEGMENTS;
     indexTable.set(indexes.indexes.filter((row) => row.partition === entry.partition));
-    setChildren(node, h("h2", {}, `Partition ${entry.partition}`), segments.node, older > 0 ? notice(`${plural(older, "older segment")} omitted`) : h("br"), indexTable.node);
+    setChildren(
+      node,
+      h("h2", {}, `Partition ${entry.partition}`),
+      segments.node,
+      older > 0 ? notice(`${plural(older, "older segment")} omitted`) : h("br"),
+      indexTable.node,
+    );
     for (const table of [segments, indexTable]) table.close();
   } catch (error) {
     setChildren(node, errorNotice(error));
@@ -80,7 +106,12 @@ function polled(page, node, load) {
 
 /** The topic's groups. They are polled, because the list can span pages and costs a fetch per partition. */
 function groupsOf(page, path) {
-  const table = new Table({ label: "Groups", key: (row) => row.path, columns: GROUP_COLUMNS, empty: `No group ${hidden.has("group") ? "that you may see " : ""}consumes this topic.` });
+  const table = new Table({
+    label: "Groups",
+    key: (row) => row.path,
+    columns: GROUP_COLUMNS,
+    empty: `No group ${hidden.has("group") ? "that you may see " : ""}consumes this topic.`,
+  });
   page.cleanups.push(() => table.close());
   return polled(page, table.node, async () => {
     const rows = [];
@@ -102,7 +133,11 @@ function subjectsOf(page, name) {
   return polled(page, node, async () => {
     const { subjects } = await get(`/v1/subjects?prefix=${encodeURIComponent(`${name}-`)}`);
     // A subject can also be named after the topic and a record's qualified name.
-    table.set(subjects.filter(({ subject }) => topicOf(subject) === name || (!topicOf(subject) && !subject.includes("-", name.length + 1))));
+    table.set(
+      subjects.filter(({ subject }) =>
+        topicOf(subject) === name || (!topicOf(subject) && !subject.includes("-", name.length + 1))
+      ),
+    );
     node.hidden = !table.rows.length;
   });
 }
@@ -114,19 +149,49 @@ function settingsOf(page, path) {
     const { configs, readable_configs: readable } = await get(path);
     const entries = Object.entries(configs);
     const overridden = entries.filter(([, entry]) => entry.origin !== "default");
-    const line = ([key, entry]) => [h("code", {}, key), [entry.value || "–", key in readable && ` (${readable[key]})`, entry.origin !== "default" && h("span", { class: "quiet" }, ` · ${entry.origin}`)]];
-    setChildren(changed, overridden.length ? definitionList(overridden.map(line)) : h("p", { class: "quiet" }, "All settings have their defaults."));
+    const line = (
+      [key, entry],
+    ) => [h("code", {}, key), [
+      entry.value || "–",
+      key in readable && ` (${readable[key]})`,
+      entry.origin !== "default" && h("span", { class: "quiet" }, ` · ${entry.origin}`),
+    ]];
+    setChildren(
+      changed,
+      overridden.length
+        ? definitionList(overridden.map(line))
+        : h("p", { class: "quiet" }, "All settings have their defaults."),
+    );
     setChildren(all, definitionList(entries.map(line)));
     node.hidden = false;
   });
 }
 
 /** Show the last stable offset too, while a transaction holds back consumers. */
-const highWatermark = ([high, stable], row) => [count(high), stable >= 0 && stable < high && [" ", h("a", { href: pageUrl(["transactions"], { search: `${row.topic}-${row.partition}` }), title: "Consumers wait here for a transaction" }, `(stable to ${count(stable)})`)]];
+const highWatermark = (
+  [high, stable],
+  row,
+) => [
+  count(high),
+  stable >= 0 && stable < high &&
+  [
+    " ",
+    h("a", {
+      href: pageUrl(["transactions"], { search: `${row.topic}-${row.partition}` }),
+      title: "Consumers wait here for a transaction",
+    }, `(stable to ${count(stable)})`),
+  ],
+];
 
 export default async function topic(page) {
   const name = page.path[1];
-  page.head(name, { back: ["#/topics", "Topics"], actions: [h("a", { class: "button", href: pageUrl(["clients"], { topic: name }) }, "Clients"), h("a", { class: "button main", href: pageUrl(["messages", name]) }, "Messages")] });
+  page.head(name, {
+    back: ["#/topics", "Topics"],
+    actions: [
+      h("a", { class: "button", href: pageUrl(["clients"], { topic: name }) }, "Clients"),
+      h("a", { class: "button main", href: pageUrl(["messages", name]) }, "Messages"),
+    ],
+  });
   const path = `/v1/topics/${encodeURIComponent(name)}`;
   const logs = new Map();
   const open = new Map();
@@ -144,51 +209,135 @@ export default async function topic(page) {
   };
   const followerLags = (row) => row.followers.map((entry) => [entry.broker_id, entry.lag_records, entry.caught_up_ms]);
   const table = new Table({
-    label: "Partitions", key: (row) => row.partition, open: (row) => open.get(row.partition),
-    onVisibleRows: (visibleRows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0); },
+    label: "Partitions",
+    key: (row) => row.partition,
+    open: (row) => open.get(row.partition),
+    onVisibleRows: (visibleRows) => {
+      clearTimeout(debounceTimer);
+      debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0);
+    },
     columns: [
-      { title: "Partition", of: (row) => [row.partition, open.has(row.partition)], draw: ([partition, expanded]) => h("button", { type: "button", class: "plain", "aria-expanded": String(expanded), title: "Segments and indexes", on: { click: () => { toggle(partition); table.focus(table.rows.findIndex((row) => row.partition === partition)); } } }, `${expanded ? "\u25be" : "\u25b8"} ${partition}`), by: (row) => row.partition },
+      {
+        title: "Partition",
+        of: (row) => [row.partition, open.has(row.partition)],
+        draw: ([partition, expanded]) =>
+          h("button", {
+            type: "button",
+            class: "plain",
+            "aria-expanded": String(expanded),
+            title: "Segments and indexes",
+            on: {
+              click: () => {
+                toggle(partition);
+                table.focus(table.rows.findIndex((row) => row.partition === partition));
+              },
+            },
+          }, `${expanded ? "\u25be" : "\u25b8"} ${partition}`),
+        by: (row) => row.partition,
+      },
       { title: "Replicas", of: (row) => [row.leader, row.replicas, row.isr], draw: (_, row) => replicas(row) },
       { title: "Epoch", numeric: true, hideIfNarrow: true, of: (row) => row.leader_epoch },
-      { title: "Start offset", numeric: true, hideIfNarrow: true, of: (row) => [logOf(row)?.watermarks.low ?? null, logOf(row)?.local_start_offset], draw: withTier(count, "local") },
-      { title: "High watermark", numeric: true, of: (row) => [logOf(row)?.watermarks.high ?? row.high_watermark, logOf(row)?.last_stable_offset ?? -1], draw: highWatermark, by: (row) => logOf(row)?.watermarks.high ?? 0 },
-      { title: "Replica lag", numeric: true, of: followerLags, draw: (found) => {
-        const lag = Math.max(0, ...found.map(([, records]) => records));
-        const text = found.map(([broker, records, ms]) => `broker ${broker}: ${records < 0 ? "unknown" : plural(records, "record")}${ms > 1000 ? `, ${duration(ms)}` : ""}`).join("\n");
-        return h("span", { title: text }, found.some(([, records]) => records < 0) ? "unknown" : count(lag));
-      }, by: (row) => Math.max(0, ...row.followers.map((entry) => entry.lag_records)) },
-      { title: "Size", numeric: true, of: (row) => [logOf(row)?.size ?? null, logOf(row)?.remote_size], draw: withTier(bytes, "remote"), by: (row) => logOf(row)?.size ?? 0 },
+      {
+        title: "Start offset",
+        numeric: true,
+        hideIfNarrow: true,
+        of: (row) => [logOf(row)?.watermarks.low ?? null, logOf(row)?.local_start_offset],
+        draw: withTier(count, "local"),
+      },
+      {
+        title: "High watermark",
+        numeric: true,
+        of: (row) => [logOf(row)?.watermarks.high ?? row.high_watermark, logOf(row)?.last_stable_offset ?? -1],
+        draw: highWatermark,
+        by: (row) => logOf(row)?.watermarks.high ?? 0,
+      },
+      {
+        title: "Replica lag",
+        numeric: true,
+        of: followerLags,
+        draw: (found) => {
+          const lag = Math.max(0, ...found.map(([, records]) => records));
+          const text = found.map(([broker, records, ms]) =>
+            `broker ${broker}: ${records < 0 ? "unknown" : plural(records, "record")}${
+              ms > 1000 ? `, ${duration(ms)}` : ""
+            }`
+          ).join("\n");
+          return h("span", { title: text }, found.some(([, records]) => records < 0) ? "unknown" : count(lag));
+        },
+        by: (row) => Math.max(0, ...row.followers.map((entry) => entry.lag_records)),
+      },
+      {
+        title: "Size",
+        numeric: true,
+        of: (row) => [logOf(row)?.size ?? null, logOf(row)?.remote_size],
+        draw: withTier(bytes, "remote"),
+        by: (row) => logOf(row)?.size ?? 0,
+      },
       { title: "Segments", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.segment_count ?? null) },
-      { title: "Index / MiB", numeric: true, hideIfNarrow: true, of: (row) => (logOf(row) ? logOf(row).index.entries_per_mib.toFixed(0) : "–") },
+      {
+        title: "Index / MiB",
+        numeric: true,
+        hideIfNarrow: true,
+        of: (row) => (logOf(row) ? logOf(row).index.entries_per_mib.toFixed(0) : "–"),
+      },
       { title: "State", of: (row) => page.knowsPartitions && row.problems, draw: orUnknown(problemSummary) },
     ],
   });
   page.onStatusChange = () => table.draw();
-  page.cleanups.push(() => { clearTimeout(debounceTimer); table.close(); });
+  page.cleanups.push(() => {
+    clearTimeout(debounceTimer);
+    table.close();
+  });
   page.node.append(table.node);
   const sum = (field) => [...logs.values()].reduce((total, log) => total + field(log), 0);
   // Request leader details only from the first visible partition on, because there may be thousands.
   function follow(visibleRows) {
     const first = Math.min(...visibleRows.map((row) => row.partition));
-    const after = rows.length > PARTITIONS_PER_RESPONSE && first > 0 ? `after=${encodeURIComponent(`${name}:${first - 1}`)}` : "";
+    const after = rows.length > PARTITIONS_PER_RESPONSE && first > 0
+      ? `after=${encodeURIComponent(`${name}:${first - 1}`)}`
+      : "";
     page.follow({
       [`${path}/partitions/health?leaders=1&${after}`]: (response) => {
         for (const entry of response.partitions) rows[entry.partition] = entry;
         table.set(rows);
       },
       [`${path}/partitions?${after}`]: (response) => {
-        for (const log of response.partitions) if (log.error) logs.delete(log.partition); else logs.set(log.partition, log);
+        for (const log of response.partitions) {
+          if (log.error) logs.delete(log.partition);
+          else logs.set(log.partition, log);
+        }
         table.draw();
-        setChildren(page.sub, [plural(rows.length, "partition"), ...(logs.size >= rows.length ? [plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size))] : []),
-          ...(logs.size >= rows.length && sum((log) => log.remote_size ?? 0) ? [`${bytes(sum((log) => log.remote_size ?? 0))} remote`] : [])].join(" · "));
+        setChildren(
+          page.sub,
+          [
+            plural(rows.length, "partition"),
+            ...(logs.size >= rows.length
+              ? [
+                plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"),
+                bytes(sum((log) => log.size)),
+              ]
+              : []),
+            ...(logs.size >= rows.length && sum((log) => log.remote_size ?? 0)
+              ? [`${bytes(sum((log) => log.remote_size ?? 0))} remote`]
+              : []),
+          ].join(" · "),
+        );
       },
     });
   }
   const { partitions } = await page.load(() => get(path));
   if (page.isClosed) return;
-  rows.push(...partitions.map((entry) => ({ topic: name, followers: [], problems: null, high_watermark: -1, ...entry })));
+  rows.push(
+    ...partitions.map((entry) => ({ topic: name, followers: [], problems: null, high_watermark: -1, ...entry })),
+  );
   table.set(rows);
   const linked = page.query.get("open")?.split(",") ?? [];
   for (const { partition } of rows) if (linked.includes(String(partition))) toggle(partition);
-  page.node.append(h("h2", {}, "Groups"), groupsOf(page, path), subjectsOf(page, name), h("h2", {}, "Settings"), settingsOf(page, path));
+  page.node.append(
+    h("h2", {}, "Groups"),
+    groupsOf(page, path),
+    subjectsOf(page, name),
+    h("h2", {}, "Settings"),
+    settingsOf(page, path),
+  );
 }

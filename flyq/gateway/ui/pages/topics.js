@@ -1,5 +1,5 @@
 // The topic list. Log details are requested only for visible rows.
-import { h, setChildren, pageUrl } from "../dom.js";
+import { h, pageUrl, setChildren } from "../dom.js";
 import { bytes, bytesPerSecond, count, plural } from "../format.js";
 import { getAll } from "../live.js";
 import { hidden } from "../session.js";
@@ -30,40 +30,77 @@ export function topicsToRequest(rows) {
 export function topicPicker(page, onFilter) {
   const countLabel = h("span", { class: "found", "aria-live": "polite" });
   const search = page.searchField("Search topics", show);
-  const checkbox = (name) => h("input", { type: "checkbox", checked: page.query.has(name), on: { change: ({ target }) => { page.remember({ [name]: target.checked }); show(); } } });
+  const checkbox = (name) =>
+    h("input", {
+      type: "checkbox",
+      checked: page.query.has(name),
+      on: {
+        change: ({ target }) => {
+          page.remember({ [name]: target.checked });
+          show();
+        },
+      },
+    });
   const [problemsOnly, internal] = [checkbox("problems"), checkbox("internal")];
   let all = null;
   const hasProblems = (row) => row.leaderless + row.under_replicated > 0;
   function show() {
     if (!all) return;
     const words = search.value.trim().toLowerCase().split(/\s+/);
-    const rows = all.filter((row) => words.every((word) => row.name.toLowerCase().includes(word)) && (!problemsOnly.checked || hasProblems(row)) && (internal.checked || !INTERNAL_TOPICS.has(row.name)));
-    setChildren(countLabel, rows.length === all.length ? plural(all.length, "topic") : `${count(rows.length)} of ${plural(all.length, "topic")}`);
+    const rows = all.filter((row) =>
+      words.every((word) => row.name.toLowerCase().includes(word)) && (!problemsOnly.checked || hasProblems(row)) &&
+      (internal.checked || !INTERNAL_TOPICS.has(row.name))
+    );
+    setChildren(
+      countLabel,
+      rows.length === all.length
+        ? plural(all.length, "topic")
+        : `${count(rows.length)} of ${plural(all.length, "topic")}`,
+    );
     onFilter(rows);
   }
-  const tools = h("div", { class: "tools" }, search, h("label", {}, problemsOnly, "With problems"), h("label", {}, internal, "Show internal topics"), countLabel);
-  const load = async () => { all = await page.load(() => getAll("/v1/topics", "topics")); show(); };
+  const tools = h(
+    "div",
+    { class: "tools" },
+    search,
+    h("label", {}, problemsOnly, "With problems"),
+    h("label", {}, internal, "Show internal topics"),
+    countLabel,
+  );
+  const load = async () => {
+    all = await page.load(() => getAll("/v1/topics", "topics"));
+    show();
+  };
   let lastSummary = null;
   function loadIfChanged(summary) {
     if (summary !== lastSummary) page.run(load);
     lastSummary = summary;
   }
   // The cluster's totals are much smaller than the list.
-  const changes = hidden.has("cluster")
-    ? { "/v1/topics": (response) => loadIfChanged(JSON.stringify(response)) }
-    : { "/v1/cluster": (cluster) => loadIfChanged(`${cluster.topics} ${cluster.partitions} ${cluster.leaderless} ${cluster.under_replicated}`) };
+  const changes = hidden.has("cluster") ? { "/v1/topics": (response) => loadIfChanged(JSON.stringify(response)) } : {
+    "/v1/cluster": (cluster) =>
+      loadIfChanged(`${cluster.topics} ${cluster.partitions} ${cluster.leaderless} ${cluster.under_replicated}`),
+  };
   return { tools, changes };
 }
 
 /** A status badge from a topic's counts of leaderless and under-replicated partitions. */
-export const summary = ([leaderless, underReplicated]) => (leaderless ? state("bad", `${count(leaderless)} without leader`) : underReplicated ? state("warn", `${count(underReplicated)} under-replicated`) : state("ok", "in sync"));
+export const summary = (
+  [leaderless, underReplicated],
+) => (leaderless
+  ? state("bad", `${count(leaderless)} without leader`)
+  : underReplicated
+  ? state("warn", `${count(underReplicated)} under-replicated`)
+  : state("ok", "in sync"));
 
 /**
  * Offset range, size and write rate of topics. Compaction leaves gaps, so the range is not a record count.
  * They are unknown while a partition is unavailable.
  */
 class Sizes {
-  constructor() { this.known = new Map(); }
+  constructor() {
+    this.known = new Map();
+  }
 
   add(partitions) {
     const now = performance.now();
@@ -77,10 +114,15 @@ class Sizes {
       if (entry.remote_size !== undefined) sum.remote = (sum.remote ?? 0) + entry.remote_size;
       sums.set(entry.topic, sum);
     }
-    for (const { topic } of partitions.filter((entry) => entry.error)) { sums.delete(topic); this.known.delete(topic); }
+    for (const { topic } of partitions.filter((entry) => entry.error)) {
+      sums.delete(topic);
+      this.known.delete(topic);
+    }
     for (const [topic, sum] of sums) {
       const ends = (this.known.get(topic)?.ends ?? []).filter(({ at }) => now - at < RATE_MS);
-      const written = now - ends[0]?.at > MIN_RATE_MS ? Math.max(0, sum.end - ends[0].end) / (now - ends[0].at) * 1000 : null;
+      const written = now - ends[0]?.at > MIN_RATE_MS
+        ? Math.max(0, sum.end - ends[0].end) / (now - ends[0].at) * 1000
+        : null;
       const speed = written === null ? null : written * (sum.localRecords ? sum.size / sum.localRecords : 0);
       this.known.set(topic, { ...sum, speed, ends: [...ends, { at: now, end: sum.end }] });
     }
@@ -94,27 +136,68 @@ export default function topics(page) {
   const { tools, changes } = topicPicker(page, (rows) => table.set(rows));
   let debounceTimer = 0;
   const table = new Table({
-    label: "Topics", key: (row) => row.name, empty: "No matching topics. To create one: flyq admin topics create NAME",
+    label: "Topics",
+    key: (row) => row.name,
+    empty: "No matching topics. To create one: flyq admin topics create NAME",
     columns: [
-      { title: "Topic", wraps: true, of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name), by: (row) => row.name },
-      { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
+      {
+        title: "Topic",
+        wraps: true,
+        of: (row) => row.name,
+        draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name),
+        by: (row) => row.name,
+      },
+      {
+        title: "Partitions",
+        numeric: true,
+        hideIfNarrow: true,
+        of: (row) => count(row.partitions),
+        by: (row) => row.partitions,
+      },
       { title: "Replicas", numeric: true, hideIfNarrow: true, of: (row) => row.replicas, by: (row) => row.replicas },
-      { title: "State", of: (row) => page.knowsPartitions && [row.leaderless, row.under_replicated], draw: orUnknown(summary), by: (row) => row.leaderless * 1e6 + row.under_replicated },
+      {
+        title: "State",
+        of: (row) => page.knowsPartitions && [row.leaderless, row.under_replicated],
+        draw: orUnknown(summary),
+        by: (row) => row.leaderless * 1e6 + row.under_replicated,
+      },
       { title: "Offsets", numeric: true, hideIfNarrow: true, of: (row) => count(sizeField("records")(row)) },
-      { title: "Size", numeric: true, of: (row) => [sizeField("size")(row), sizes.known.get(row.name)?.remote], draw: withTier(bytes, "remote") },
-      { title: "Bytes in", numeric: true, of: (row) => (page.isStale ? "unknown" : bytesPerSecond(sizeField("speed")(row))) },
+      {
+        title: "Size",
+        numeric: true,
+        of: (row) => [sizeField("size")(row), sizes.known.get(row.name)?.remote],
+        draw: withTier(bytes, "remote"),
+      },
+      {
+        title: "Bytes in",
+        numeric: true,
+        of: (row) => (page.isStale ? "unknown" : bytesPerSecond(sizeField("speed")(row))),
+      },
     ],
-    onVisibleRows: (rows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(rows), debounceTimer ? 120 : 0); },
+    onVisibleRows: (rows) => {
+      clearTimeout(debounceTimer);
+      debounceTimer = setTimeout(() => follow(rows), debounceTimer ? 120 : 0);
+    },
   });
   page.onStatusChange = () => table.draw();
   const follow = (rows) => {
     const names = topicsToRequest(rows);
     page.follow({
       ...changes,
-      ...(names.length ? { [`/v1/partitions?topics=${names.join(",")}`]: (response) => { sizes.add(response.partitions); table.draw(); } } : {}),
+      ...(names.length
+        ? {
+          [`/v1/partitions?topics=${names.join(",")}`]: (response) => {
+            sizes.add(response.partitions);
+            table.draw();
+          },
+        }
+        : {}),
     }, 2);
   };
-  page.cleanups.push(() => { clearTimeout(debounceTimer); table.close(); });
+  page.cleanups.push(() => {
+    clearTimeout(debounceTimer);
+    table.close();
+  });
   page.node.append(tools, table.node);
   follow([]);
 }
