@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from flyq.model.limits import MIB
 from flyq.outbox.rows import RowInfo
 
-MAX_ROWS = 400
-"""Deleting a batch takes two SQL parameters per row, and some SQLite builds allow only 999."""
+MAX_ROWS = 2_000
+"""A transaction costs milliseconds, whatever its size. Its checkpoint takes up to 26 bytes for each row."""
 MAX_BYTES = 4 * MIB
 """The database driver and the producer each hold copies of a batch. A larger row is published alone."""
 _TARGET_SECONDS = 2.0

@@ -14,6 +14,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from typing import TypeVar
 
 from flyq.client.api import Client
 from flyq.client.cluster.metadata import TopicView
@@ -35,14 +36,17 @@ from flyq.outbox.batching import Batching
 from flyq.outbox.blocking import Blocking
 from flyq.outbox.checkpoint import MAX_LISTED_ROWS, Checkpoint, checkpoints, outbox_name
 from flyq.outbox.database import StoreCall, database_error
-from flyq.outbox.rows import Row, RowInfo
+from flyq.outbox.rows import DecodedRow, Row, RowInfo
 from flyq.outbox.store import Scan, Store
 from flyq.outbox.writer import BatchWriter, PartitionsUnavailable
 
+T = TypeVar("T")
 _log = logging.getLogger("flyq.outbox")
 _clock = SystemClock()
 
 PAGE_ROWS = 2_000
+STATEMENT_ROWS = 400
+"""Deleting takes two SQL parameters for each row, and some SQLite builds allow only 999."""
 _TOPIC_ERRORS = (InternalTopic, InvalidConfig, InvalidName, NotAuthorized, UnknownTopic, UsageError)
 _REJECTIONS = (TransactionAborted, InvalidRecord, RecordTooLarge, *_TOPIC_ERRORS)
 """The errors after which a transaction is known not to have committed."""
@@ -97,11 +101,13 @@ class Publisher:
 
     async def _publish(self, batch: list[RowInfo]) -> int | None:
         """Return the number of published rows, or None if the transaction was aborted."""
-        rows = await self._call(self._store.read, [info.id for info in batch])
+        stored: list[Row] = []
+        for ids in _for_each_statement([info.id for info in batch]):
+            stored += await self._call(self._store.read, ids)
         # Checked after the read, so that no row of the next identity, which has its own relays, is published.
         if outbox_name(await self._call(self._store.identity)) != self._name:
             raise database_error(f"the table flyq_outbox_identity no longer holds {self._name}")
-        rows = await self._admitted(rows)
+        rows = await self._admitted(stored)
         if not rows:
             return 0
         started = _clock.monotonic()
@@ -115,7 +121,7 @@ class Publisher:
             self._batching.aborted()
             if len(rows) == 1:
                 await self._commit([])  # raises if the checkpoint failed, not the row
-                self._reject(rows[0], error)
+                self._reject(rows[0].row, error)
         else:
             self._batching.committed(len(rows), _clock.monotonic() - started, max(info.size for info in batch))
             await self._delete_published(self._checkpoint)
@@ -123,31 +129,33 @@ class Publisher:
         self.blocking.add_failure_time(_clock.monotonic() - started)
         return None
 
-    async def _admitted(self, rows: list[Row]) -> list[Row]:
+    async def _admitted(self, rows: list[Row]) -> list[DecodedRow]:
         """Block the rows that are certain to fail, and return the others."""
-        admitted, topics = [], set()
+        admitted = []
+        size_limits: dict[str, int] = {}
         for row in rows:
             try:
-                if row.topic not in topics:
-                    topics.add(row.topic)
-                    await self._check_topic(row.topic)
+                if row.topic not in size_limits:
+                    size_limits[row.topic] = 0  # a topic that fails is checked only once
+                    size_limits[row.topic] = (await self._check_topic(row.topic)).max_message_bytes
                 if self.blocking.admits(row):
-                    row.decode()
-                    await self._check_size(row)
-                    admitted.append(row)
+                    decoded = row.decode()
+                    if (size := len(row.key or b"") + len(row.value or b"")) > size_limits[row.topic]:
+                        await self._check_size(row, size)
+                    admitted.append(decoded)
             except _REJECTIONS as error:
                 self._reject(row, error)
         return admitted
 
-    async def _check_topic(self, name: str) -> None:
+    async def _check_topic(self, name: str) -> TopicView:
         view = await self._cluster.topic(name)
         if offline := [number for number, partition in enumerate(view.partitions) if partition.leader is None]:
             self._set_unavailable(view, {number: view.no_leader_message(number) for number in offline})
             self._cluster.refresh_soon([name])
+        return view
 
-    async def _check_size(self, row: Row) -> None:
+    async def _check_size(self, row: Row, size: int) -> None:
         """Spare the aborted transactions that would find an oversized row. The producer applies the exact limit."""
-        size = len(row.key or b"") + len(row.value or b"")
         if 0 < (await self._cluster.topic(row.topic)).max_message_bytes < size:
             with contextlib.suppress(FlyqError):
                 await self._cluster.refresh([row.topic])  # the limit may have been raised
@@ -167,11 +175,11 @@ class Publisher:
         blocked = self.blocking.rows
         return self._checkpoint._replace(blocked_count=len(blocked), blocked=tuple(blocked[:MAX_LISTED_ROWS]))
 
-    async def _commit(self, rows: Sequence[Row]) -> None:
+    async def _commit(self, rows: Sequence[DecodedRow]) -> None:
         checkpoint = self._with_blocked_rows()
         if rows:
-            checkpoint = checkpoint._replace(ids=[row.id for row in rows], tokens=[r.token for r in rows if r.token])
-        await self._writer.commit(checkpoint, [(row, self.blocking.partition(row)) for row in rows])
+            checkpoint = checkpoint._replace(ids=[each.row.id for each in rows], tokens=[each.token for each in rows])
+        await self._writer.commit(checkpoint, [(each, self.blocking.partition(each.row)) for each in rows])
         self._checkpoint = checkpoint
 
     async def _delete_all_published(self) -> None:
@@ -185,11 +193,14 @@ class Publisher:
                     await self._delete_published(checkpoint)
 
     async def _delete_published(self, checkpoint: Checkpoint) -> None:
-        ids, tokens = checkpoint.ids, checkpoint.tokens
-        if not ids or await self._call(self._store.delete, ids, tokens) == len(ids):
-            return
-        # Usually the previous relay has deleted them. But a row security policy or a trigger can silently keep rows.
-        if kept := await self._call(self._store.count, ids, tokens):
+        kept = 0
+        for ids, tokens in zip(
+            _for_each_statement(checkpoint.ids), _for_each_statement(checkpoint.tokens), strict=True
+        ):
+            if await self._call(self._store.delete, ids, tokens) != len(ids):
+                # Usually the previous relay has deleted them. But a row security policy or a trigger can keep rows.
+                kept += await self._call(self._store.count, ids, tokens)
+        if kept:
             raise database_error(
                 f"the database did not delete {kept} published rows of flyq_outbox; check its policies"
             )
@@ -198,3 +209,7 @@ class Publisher:
         for row in self.blocking.take_new():
             effect = "" if row.scope == "row" else f", and later rows of its {row.scope} wait for it"
             _log.error("row %d of flyq_outbox cannot be published to %s%s: %s", row.id, row.topic, effect, row.reason)
+
+
+def _for_each_statement(items: Sequence[T]) -> list[Sequence[T]]:
+    return [items[start : start + STATEMENT_ROWS] for start in range(0, len(items), STATEMENT_ROWS)]

@@ -49,6 +49,17 @@ _IDENTITY = sa.Table(
     sa.Column("token", sa.Uuid, nullable=False),
 )
 
+# With parameters instead of lists, SQLAlchemy analyzes these once, and does not inspect each value.
+_HAS_ID = _ROWS.c.id.in_(sa.bindparam("ids"))
+_HAS_ID_AND_TOKEN = _HAS_ID & _ROWS.c.token.in_(sa.bindparam("tokens"))
+_READ = (
+    sa.select(_ROWS.c.id, sa.cast(_ROWS.c.token, sa.String(36)), *(_ROWS.c[name] for name in Row._fields[2:]))
+    .where(_HAS_ID)
+    .order_by(_ROWS.c.id)
+)
+_FIND = sa.select(_ROWS.c.id).where(_HAS_ID_AND_TOKEN)
+_DELETE = _ROWS.delete().where(_HAS_ID_AND_TOKEN)
+
 
 def add_tables(metadata: sa.MetaData) -> None:
     """Add the outbox's two tables, for `create_all` or Alembic to create.
@@ -199,24 +210,21 @@ class SqlAlchemyStore(Store):
         return [RowInfo.of(row) for row in self._all(query.order_by(columns.id).limit(scan.limit))]
 
     def read(self, ids: Sequence[int]) -> list[Row]:
-        columns = _ROWS.c
-        query = sa.select(columns.id, sa.cast(columns.token, sa.String(36)), *(columns[n] for n in Row._fields[2:]))
-        rows = self._all(query.where(columns.id.in_(ids)).order_by(columns.id))
-        return [Row.of(row, is_sqlite=self._is_sqlite) for row in rows]
+        return [Row.of(row, is_sqlite=self._is_sqlite) for row in self._all(_READ, ids=ids)]
 
     def delete(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
         with self._connect() as connection, connection.begin():
-            matches = _ROWS.c.id.in_(ids) & _ROWS.c.token.in_(tokens)
+            parameters = {"ids": ids, "tokens": tokens}
             if not self._is_mysql:
-                return connection.execute(_ROWS.delete().where(matches)).rowcount
-            if not (found := connection.scalars(sa.select(_ROWS.c.id).where(matches)).all()):
+                return connection.execute(_DELETE, parameters).rowcount
+            if not (found := connection.scalars(_FIND, parameters).all()):
                 return 0
             name = sa.table(_ROWS.name, schema=connection.schema_for_object(_ROWS))
             table = connection.dialect.identifier_preparer.format_table(name)
             return connection.exec_driver_sql(mysql.delete_statement(table, found, tokens)).rowcount
 
     def count(self, ids: Sequence[int], tokens: Sequence[UUID]) -> int:
-        return len(self._all(sa.select(_ROWS.c.id).where(_ROWS.c.id.in_(ids), _ROWS.c.token.in_(tokens))))
+        return len(self._all(_FIND, ids=ids, tokens=tokens))
 
     def backlog(self) -> Backlog:
         ids = sa.select(_ROWS.c.id).limit(MAX_COUNTED_ROWS).subquery()
@@ -241,9 +249,9 @@ class SqlAlchemyStore(Store):
     async def call_in_loop(self, method: Callable[..., T], *arguments: Any) -> T:
         return await greenlet_spawn(method, *arguments) if self.is_async else method(*arguments)
 
-    def _all(self, query: sa.Executable) -> Sequence[Any]:
+    def _all(self, query: sa.Executable, **parameters: object) -> Sequence[Any]:
         with self._connect() as connection:
-            return connection.execute(query).all()
+            return connection.execute(query, parameters).all()
 
     @contextlib.contextmanager
     def _connect(self) -> Iterator[sa.Connection]:

@@ -13,7 +13,7 @@ from flyq.client.producer.transactional import TransactionalWriter
 from flyq.model.errors import DeliveryTimeout
 from flyq.model.ids import TopicPartition
 from flyq.outbox.checkpoint import Checkpoint, checkpoint_key
-from flyq.outbox.rows import Row
+from flyq.outbox.rows import DecodedRow
 
 _CHECK_MS = 500
 
@@ -42,7 +42,7 @@ class BatchWriter:
     async def __aexit__(self, *exception: object) -> None:
         await self._producer.aclose()
 
-    async def commit(self, checkpoint: Checkpoint, rows: Sequence[tuple[Row, int | None]] = ()) -> None:
+    async def commit(self, checkpoint: Checkpoint, rows: Sequence[tuple[DecodedRow, int | None]] = ()) -> None:
         """Write rows, each with its partition or None. Raises `PartitionsUnavailable` or `FlyqError`."""
         producer, tracer = self._producer, tracing.active()
         key = checkpoint_key(checkpoint.location)
@@ -51,8 +51,8 @@ class BatchWriter:
                 first = await producer.send(
                     self._name, checkpoint.value(), key=key, headers=checkpoint.headers(), partition=0
                 )
-            for row, partition in rows:
-                await producer.send(row.topic, row.value, key=row.key, headers=row.decode()[1], partition=partition)
+            for (row, _, headers), partition in rows:
+                await producer.send(row.topic, row.value, key=row.key, headers=headers, partition=partition)
             await self._flush(first)
 
     async def _flush(self, checkpoint: Delivery) -> None:

@@ -1,6 +1,10 @@
 """The outbox on SQLite: what is published after rollbacks, crashes and rejected rows."""
 
+import sqlite3
+from random import Random
+
 import pytest
+import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 import flyq
@@ -56,6 +60,41 @@ def test_a_crash_before_the_deletion_repeats_nothing_and_a_reused_id_loses_nothi
     assert [row.id for row in store.oldest(9, (), ())] == [1]
     publish_pending(client, store)
     assert values(flyq_broker) == ["a", "b"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+def test_crashes_between_the_statements_of_a_batch_repeat_and_lose_nothing(
+    engine, client, flyq_broker, monkeypatch, seed
+):
+    class Crashing(SqlAlchemyStore):
+        def delete(self, ids, tokens):
+            if len(ids) == 3 and rng.random() < 0.2:
+                raise KeyboardInterrupt
+            return super().delete(ids, tokens)
+
+    monkeypatch.setattr(publisher, "STATEMENT_ROWS", 3)
+    rng, expected, store = Random(seed), [f"{number:03}" for number in range(100)], Crashing(engine)
+    save(engine, *expected)
+    crashes = 0
+    while store.last_id() is not None:
+        try:
+            publish_pending(client, store)
+        except KeyboardInterrupt:
+            crashes += 1
+    assert crashes and values(flyq_broker) == expected
+
+
+@pytest.mark.slow
+def test_a_full_batch_fits_the_parameter_limit_of_an_old_sqlite(engine, client, flyq_broker):
+    engine.dispose()
+    sa.event.listen(engine, "connect", lambda driver, _: driver.setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 999))
+    expected = [(b"%d" % number, [("number", b"%d" % number)]) for number in range(2 * batching.MAX_ROWS + 100)]
+    with engine.begin() as connection:
+        for value, headers in expected:
+            publish(connection, "orders", value, key="k", headers=headers)
+    publish_pending(client, SqlAlchemyStore(engine))
+    assert [(record.value, list(record.headers)) for record in flyq_broker.read_records("orders")] == expected
 
 
 @pytest.mark.slow

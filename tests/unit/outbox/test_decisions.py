@@ -40,7 +40,7 @@ def test_batches_grow_although_a_slow_broker_delays_every_transaction(latency, e
     batching = Batching()
     if earlier_rows:
         batching.committed(earlier_rows, 0.01)
-    commit_full_batches(batching, latency=latency, seconds_per_row=0.001)
+    commit_full_batches(batching, latency=latency, seconds_per_row=0.4 / MAX_ROWS)
     assert batching.limit == MAX_ROWS
 
 

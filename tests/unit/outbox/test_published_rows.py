@@ -60,6 +60,15 @@ async def test_a_new_publisher_deletes_the_rows_of_the_last_checkpoint(rows, las
     assert table.statements == statements
 
 
+async def test_a_large_checkpoint_is_deleted_and_checked_in_several_statements(monkeypatch):
+    monkeypatch.setattr(module, "STATEMENT_ROWS", 2)
+    table = Table(3, 4, 5, 6)
+    await publisher_of(table).start(checkpoint(1, 2, 3, 4, 5), "here")
+    assert table.statements == [("delete", 1, 2), ("count", 1, 2), ("delete", 3, 4), ("delete", 5)]
+    with pytest.raises(FlyqError, match="did not delete 2 published rows"):
+        await publisher_of(Table(2, 5, keeps_rows=True)).start(checkpoint(1, 2, 3, 4, 5), "here")
+
+
 async def test_a_published_row_that_the_database_keeps_stops_the_publisher():
     with pytest.raises(FlyqError, match="did not delete 1 published rows"):
         await publisher_of(Table(2, 3, keeps_rows=True)).start(checkpoint(1, 2), "here")
@@ -90,12 +99,12 @@ async def test_no_checkpoint_applies_if_either_query_finds_the_table_empty(metho
     assert table.statements == []
 
 
-async def test_a_checkpoint_names_the_last_published_rows_and_their_valid_tokens():
+async def test_a_checkpoint_names_the_last_published_rows_and_their_tokens():
     writer = AsyncMock()
     publisher = publisher_of(Table(), writer)
-    await publisher._commit([Row(1, UUID(int=1), "t", None, b"", None), Row(2, None, "t", None, b"", None)])
+    await publisher._commit([Row(row_id, UUID(int=row_id), "t", None, b"", b"\x80").decode() for row_id in (1, 2)])
     await publisher._commit([])
-    assert [call.args[0][:2] for call in writer.commit.await_args_list] == [([1, 2], [UUID(int=1)])] * 2
+    assert [call.args[0][:2] for call in writer.commit.await_args_list] == [checkpoint(1, 2)[:2]] * 2
 
 
 async def test_a_checkpoint_applies_if_only_some_of_its_rows_are_in_the_range(monkeypatch):
