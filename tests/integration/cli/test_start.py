@@ -81,8 +81,9 @@ def test_listing_imports_only_the_admin_client(python, resource):
     assert not RECORD_MODULES & set(python("-m", "flyq", "admin", resource, "list")["modules"])
 
 
-def test_json_output_does_not_import_rich(python):
-    assert "rich" not in python("-m", "flyq", "admin", "topics", "list", "--format", "json")["modules"]
+@pytest.mark.parametrize("form", ["json", "table"])
+def test_piped_output_does_not_import_rich(python, form):
+    assert "rich" not in python("-m", "flyq", "admin", "topics", "list", "--format", form)["modules"]
 
 
 def test_a_command_collects_while_it_runs_but_not_at_exit(python):

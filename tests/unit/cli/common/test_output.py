@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import io
 import json
+from random import Random
 
 import pytest
+from rich.console import Console
 
-from flyq.cli.common.output import Column, emit, format_cell, note, number_list
+from flyq.cli.common.output import Column, emit, format_cell, make_table, note, number_list
 
 COLUMNS = (
     Column("NAME", "name"),
@@ -28,6 +31,35 @@ def test_a_table(capsys: pytest.CaptureFixture[str]) -> None:
 def test_a_piped_table_is_never_folded(capsys: pytest.CaptureFixture[str]) -> None:
     emit("table", {}, [{"name": "x" * 500, "count": 1, "on": True}], COLUMNS)
     assert "x" * 500 in capsys.readouterr().out
+
+
+def laid_out_by_rich(rows, width):
+    file = io.StringIO()
+    Console(file=file, width=width).print(make_table(rows, COLUMNS))
+    return file.getvalue()
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_piped_table_has_the_layout_of_rich(capsys, seed):
+    rng = Random(seed)
+    words = ["a", "long-name", "two words", "é", "e\u0301", "注文", "📦", "[b]", "\x1b\n", ""]
+    rows = [
+        {"name": "".join(rng.choices(words, k=3)), "count": rng.choice([None, 0, 10**9]), "on": rng.random() < 0.5}
+        for _ in range(seed % 5)
+    ]
+    emit("table", {}, rows, COLUMNS)
+    assert capsys.readouterr().out == laid_out_by_rich(rows, 1000)
+
+
+@pytest.mark.parametrize(("width", "line_count"), [(41, 3), (42, 2)])
+def test_a_terminal_gets_a_bold_header_and_wraps_only_if_it_must(capsys, monkeypatch, width, line_count):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", str(width))
+    monkeypatch.setenv("TERM", "xterm")
+    emit("table", {}, [{"name": "x" * 30, "count": 1, "on": True}], COLUMNS)
+    header, *lines = capsys.readouterr().out.splitlines()
+    assert header.startswith("\x1b[1mNAME") and header.endswith("\x1b[0m")
+    assert [len(line) for line in lines] == [width] * (line_count - 1)
 
 
 def test_json(capsys: pytest.CaptureFixture[str]) -> None:
