@@ -1,0 +1,1 @@
+"""Ordinary uses of FlyQ, each against the program that a user would write by hand."""

@@ -1,0 +1,69 @@
+"""CPU time of ordinary uses, against programs that are written by hand: `python -m bench.uses`."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import signal
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+import flyq
+from bench.flyq_cluster import running_cluster
+from bench.headline.command import positive
+from bench.options import Options
+from bench.table import format_number, text_table
+from bench.uses import commands, frames, outbox
+from bench.uses.row import Programs, Setup, milliseconds
+
+HEADER = ("Row", "ms", "Compared with", "ms", "Ratio", "Target")
+
+
+class Row(NamedTuple):
+    build: Callable[[Setup], Programs]
+    compared_with: str
+    target: float
+
+
+ROWS = {
+    "outbox": Row(outbox.backlog, "select, produce and delete", 3.5),
+    "describe": Row(commands.describe_topics, "--format json", 1.2),
+    "polars": Row(frames.avro_into_polars, "read_avro of one known schema", 1.2),
+}
+
+
+def measure_row(name: str, options: argparse.Namespace, directory: Path, address: str, broker: int) -> tuple[str, ...]:
+    row = ROWS[name]
+    with flyq.sync.connect(address) as client:
+        programs = row.build(Setup(client, address, directory, options.scale))
+        pair = programs.use, programs.by_hand
+        turns = [[milliseconds(programs, each, broker) for each in pair] for _ in range(options.turns)]
+    cost, bound = (format_number(median(column)) for column in zip(*turns, strict=True))
+    return name, cost, row.compared_with, bound, format_number(median(a / b for a, b in turns)), f"{row.target:g}"
+
+
+async def measure(name: str, options: argparse.Namespace, directory: Path) -> tuple[str, ...]:
+    """Measure a row on a new broker, so that it does not pay for the topics of another."""
+    async with running_cluster(Options(directory)) as cluster:
+        return await asyncio.to_thread(measure_row, name, options, cluster.directory, cluster.address, cluster.pids[0])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("rows", nargs="*", metavar="ROW", help=f"any of {', '.join(ROWS)}  [all]")
+    parser.add_argument("--scale", type=positive(float), default=1.0, help="factor for the size of the inputs  [1]")
+    parser.add_argument("--turns", type=positive(int), default=5, help="turns of each row and its comparison  [5]")
+    options = parser.parse_args()
+    if unknown := [name for name in options.rows if name not in ROWS]:
+        parser.error(f"there is no row {unknown[0]!r}")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the broker, as on Ctrl-C
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-") as directory:
+        table = [asyncio.run(measure(name, options, Path(directory))) for name in options.rows or ROWS]
+    print(text_table(HEADER, table, right_aligned={1, 3, 4, 5}))
+
+
+if __name__ == "__main__":
+    main()
