@@ -29,7 +29,7 @@ EXTERNAL_DOCUMENT = r"\b((?:DESIGN|REPLICATION|INTERFACES)\b|RAFT(?:\.md|\s+(?:s
 PYTHON_FILE = r"`([\w/*]+\.py)[`:]"
 REPOSITORY_PATH = rf"(?<![\w/.-])((?:{'|'.join(DIRECTORIES)})/[a-zA-Z_][\w/.*-]*(?<!\.))"
 RUNNABLE_MODULE = r"(?:-m |`(?=tests|bench))((?:flyq|tests|bench|tools)(?:\.\w+)+)"
-EXAMPLE_FILES = {"billing.py", "no_cards.py", "shop.py", "test_shop.py"}
+EXAMPLE_FILES = {"avro_frames.py", "billing.py", "no_cards.py", "shop.py", "test_shop.py"}
 """Files that a guide tells the reader to create."""
 
 
