@@ -239,14 +239,14 @@ install-optimized: $(VENV)/.installed-test
 	@$(MAKE) --no-print-directory install-accelerator
 
 install-packages:
-	FLYQ_NO_EXTENSIONS=1 FLYQ_COMPILE= $(PIP_INSTALL) --no-build-isolation -e '.[$(EXTRAS)]'
+	FLYQ_NO_EXTENSIONS=1 FLYQ_COMPILE= $(PIP_INSTALL) --no-build-isolation -e '.$(if $(EXTRAS),[$(EXTRAS)])'
 
 $(VENV)/.installed-demo: $(BUILD_INPUTS)
-	@$(MAKE) $(INSTALL) EXTRAS=fast
+	@$(MAKE) $(INSTALL)
 	@touch $@
 
 $(VENV)/.installed-test: $(BUILD_INPUTS)
-	@$(MAKE) $(INSTALL_FOR_TESTS) EXTRAS=fast,dev
+	@$(MAKE) $(INSTALL_FOR_TESTS) EXTRAS=dev
 	@touch $@ $(VENV)/.installed-demo
 
 $(VENV)/.installed-docs: $(BUILD_INPUTS)

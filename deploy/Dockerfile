@@ -27,7 +27,7 @@ ARG DIST=
 ARG COMPILE=1
 RUN FLYQ_COMPILE=$COMPILE /opt/build/bin/pip wheel --no-deps --no-build-isolation --no-index -w /wheels \
         $(if [ -n "$DIST" ]; then echo --only-binary :all: --find-links $DIST flyq; else echo .; fi) \
-    && /opt/build/bin/pip --python /opt/flyq install --no-cache-dir --no-index --find-links /wheels 'flyq[fast,schema,cloud]' \
+    && /opt/build/bin/pip --python /opt/flyq install --no-cache-dir --no-index --find-links /wheels 'flyq[schema,cloud]' \
     && /opt/flyq/bin/flyq --version && cat deploy/healthcheck.py > /opt/flyq/healthcheck.py
 RUN [ -z "$DIST" ] || /opt/flyq/bin/python -I -c 'from flyq.host import accelerator; assert accelerator.ENABLED' \
     || { echo "$DIST has no wheel with the accelerator for $(python3 --version) on this platform" >&2; exit 1; }

@@ -3,7 +3,7 @@
 # --cloud adds the extra of that name, which a bucket for tiered topics or backups needs.
 # See docs/guides/permanent-broker.md.
 set -eu
-extras=fast,schema
+extras=schema
 if [ "${1-}" = --cloud ]; then extras=$extras,cloud; shift; fi
 [ $# = 1 ] || { echo "usage: sh install-flyq.sh [--cloud] HOST" >&2; exit 2; }
 wheel=$(echo flyq-*.whl)

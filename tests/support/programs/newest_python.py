@@ -26,7 +26,7 @@ def _install(directory: Path) -> None:
     env = environment(PYTHONPATH="", PYTHONDONTWRITEBYTECODE="", FLYQ_NO_EXTENSIONS="", CFLAGS=UNOPTIMIZED)
     subprocess.run([conda.program("python"), "-m", "venv", directory], env=env, check=True)
     pip = [directory / "bin/python", "-m", "pip", "install", "--quiet", "--no-compile"]
-    subprocess.run([*pip, f"{CHECKOUT}[fast]", *PACKAGES], cwd=directory, env=env, check=True)
+    subprocess.run([*pip, CHECKOUT, *PACKAGES], cwd=directory, env=env, check=True)
 
 
 if __name__ == "__main__":

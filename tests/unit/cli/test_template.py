@@ -60,7 +60,7 @@ def test_a_script_names_a_mistake_before_it_connects(command: str, files: list[s
     assert done.returncode == USAGE and error in done.stderr
 
 
-@pytest.mark.parametrize(("options", "extras"), [([], "[fast,schema]"), (["--cloud"], "[fast,schema,cloud]")])
+@pytest.mark.parametrize(("options", "extras"), [([], "[schema]"), (["--cloud"], "[schema,cloud]")])
 def test_the_install_script_selects_the_extras(options: list[str], extras: str, tmp_path) -> None:
     (tmp_path / "flyq-1.whl").touch()
     script = "scp() { :; }; ssh() { echo $1; cat; }\n" + read_template("install-flyq.sh")
