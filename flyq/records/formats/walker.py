@@ -35,8 +35,23 @@ _WHOLE_BODY, _TIMESTAMPS, _KEYS, _VALUES, _HEADERS, _OFFSETS = range(-1, 5)
 
 _MAGIC, _MAX_RECORDS = MAGIC, limits.MAX_RECORDS_PER_BATCH
 _MAX_HEADERS, _MAX_PAIRS = limits.MAX_HEADERS_PER_RECORD, limits.MAX_HEADER_PAIRS_PER_BATCH
-_BYTES, _ARRAY = 0x40, 0x80  # the first byte of such a CBOR item, without its length
-_TABLE_COLUMNS = 10
+
+# The first byte of a CBOR item is its type plus a length code. A code below `_ONE_BYTE` is the length itself, and the
+# codes from there to `_EIGHT_BYTES` say that it follows in 1, 2, 4 or 8 bytes.
+_BYTES, _TEXT, _ARRAY, _NULL = 0x40, 0x60, 0x80, 0xF6
+_ONE_BYTE, _TWO_BYTES, _EIGHT_BYTES = 24, 25, 27
+_PAIR_HEAD, _BODY_HEAD = _ARRAY + 2, _ARRAY + len(_COLUMN_NAMES)
+_SHORT_PAIR_BYTES = 2 + 2 * _ONE_BYTE  # more than a header whose name and value each have their length in the code
+_SHORT_STRING_BYTES = 2 + 255  # the longest string whose length follows in one byte
+_TIMESTAMP_BYTES, _OFFSET_BYTES = 8, 4
+
+# Each byte of a varint has `_DIGIT_BITS` bits of the number, and a higher bit that is set if more bytes follow.
+_DIGIT_BITS, _DIGIT_MASK = 7, 0x7F
+_INT_WIDTH, _LONG_WIDTH = 5, 10  # the most bytes for 32 and 64 bits
+
+_SIZE_BITS = 31  # of an item; see `Pair`
+_SIZE_MASK = (1 << _SIZE_BITS) - 1
+_TABLE_COLUMNS, _CELL_BYTES = 10, 8
 ROWS = 1024
 """A table of this many rows holds most batches, which are then read only once."""
 _ROWS = ROWS
@@ -45,8 +60,8 @@ _ROWS = ROWS
 class Pair:
     """Reads single items, and holds the positions and sizes of one record header. The size of a null value is -1.
 
-    An *item* is returned as `position << 31 | size + 1`, with the position of its content, which is before `end`, and
-    a size of -1 for null. A negative result is a negated problem.
+    An *item* is returned as `position << _SIZE_BITS | size + 1`, with the position of its content, which is before
+    `end`, and a size of -1 for null. A negative result is a negated problem.
     """
 
     def cbor_item(self, data: raw.Bytes, at: raw.i64, end: raw.i64, kind: raw.i64) -> raw.i64:
@@ -54,46 +69,46 @@ class Pair:
             return -_TRUNCATED
         size: raw.i64 = data[at] ^ kind
         at += 1
-        if size == 24 and at < end:
+        if size == _ONE_BYTE and at < end:
             size = data[at]
             at += 1
-        elif size >= 24:
-            if size ^ kind == 0xF6:
-                return at << 31
-            if size > 27:
+        elif size >= _ONE_BYTE:
+            if size ^ kind == _NULL:
+                return at << _SIZE_BITS
+            if size > _EIGHT_BYTES:
                 return -_WRONG_TYPE
-            stop: raw.i64 = at + (1 << size - 24)
+            stop: raw.i64 = at + (1 << size - _ONE_BYTE)
             if stop > end:
                 return -_TRUNCATED
             size = 0
             while at < stop and size <= end:
                 size = size << 8 | data[at]
                 at += 1
-        return -_TRUNCATED if size > end - at else at << 31 | size + 1
+        return -_TRUNCATED if size > end - at else at << _SIZE_BITS | size + 1
 
     def kafka_item(self, data: raw.Bytes, at: raw.i64, end: raw.i64, widest: raw.i64) -> raw.i64:
         """Read a length or count: a zigzag varint of at most `widest` bytes."""
         if at >= end:
             return -_TRUNCATED
         byte: raw.i64 = data[at]
-        value: raw.i64 = byte & 127
+        value: raw.i64 = byte & _DIGIT_MASK
         width: raw.i64 = 1
-        while byte > 127:
+        while byte > _DIGIT_MASK:
             if width == widest:
                 return -_LONG_VARINT
             if at + width == end:
                 return -_TRUNCATED
             byte = data[at + width]
-            value |= (byte & 127) << 7 * min(width, 5)  # any later bit makes it too large as well
+            value |= (byte & _DIGIT_MASK) << _DIGIT_BITS * min(width, _INT_WIDTH)  # any later bit is too large as well
             width += 1
         at += width
         if value & 1:
-            return at << 31 if value == 1 else -_NEGATIVE
-        return -_TRUNCATED if value >> 1 > end - at else at << 31 | (value >> 1) + 1
+            return at << _SIZE_BITS if value == 1 else -_NEGATIVE
+        return -_TRUNCATED if value >> 1 > end - at else at << _SIZE_BITS | (value >> 1) + 1
 
     def value_item(self, data: raw.Bytes, at: raw.i64, end: raw.i64, widest: raw.i64) -> raw.i64:
         """Read a header's value. Unlike `read`, this changes nothing, so threads may share the instance."""
-        return self.kafka_item(data, at, end, widest) if widest else self.cbor_item(data, at, end, 0x40)
+        return self.kafka_item(data, at, end, widest) if widest else self.cbor_item(data, at, end, _BYTES)
 
     def read(self, data: raw.Bytes, at: raw.i64, end: raw.i64, widest: raw.i64) -> raw.i64:
         """Locate the header at `at`. Return the position after it, or a negative number if it is malformed.
@@ -101,32 +116,32 @@ class Pair:
         `widest` is that of the `Walker` that found the header.
         """
         item: raw.i64
-        if not widest and end - at > 50 and data[at] == 0x82:  # a name and a value below 24 bytes fit
-            size: raw.i64 = data[at + 1] ^ 0x60
-            value_size: raw.i64 = data[at + 2 + size] ^ 0x40 if size < 24 else 24
-            if value_size < 24:
+        if not widest and end - at > _SHORT_PAIR_BYTES and data[at] == _PAIR_HEAD:
+            size: raw.i64 = data[at + 1] ^ _TEXT
+            value_size: raw.i64 = data[at + 2 + size] ^ _BYTES if size < _ONE_BYTE else _ONE_BYTE
+            if value_size < _ONE_BYTE:
                 self.name, self.name_size = at + 2, size
                 self.value, self.value_size = at + 3 + size, value_size
                 return at + 3 + size + value_size
         if widest:
             item = self.kafka_item(data, at, end, widest)
-        elif at < end and data[at] == 0x82:  # an array of two items
-            item = self.cbor_item(data, at + 1, end, 0x60)  # text
+        elif at < end and data[at] == _PAIR_HEAD:
+            item = self.cbor_item(data, at + 1, end, _TEXT)
         else:  # CBOR also allows longer forms of that head
-            item = self.cbor_item(data, at, end, 0x80)
-            if item < 0 or item & 0x7FFFFFFF != 3:
+            item = self.cbor_item(data, at, end, _ARRAY)
+            if item < 0 or (item & _SIZE_MASK) - 1 != 2:
                 return -_WRONG_TYPE
-            item = self.cbor_item(data, item >> 31, end, 0x60)
+            item = self.cbor_item(data, item >> _SIZE_BITS, end, _TEXT)
         if item < 0:
             return item
-        self.name, self.name_size = item >> 31, (item & 0x7FFFFFFF) - 1
+        self.name, self.name_size = item >> _SIZE_BITS, (item & _SIZE_MASK) - 1
         if self.name_size < 0:
             return -_NULL_NAME
         at = self.name + self.name_size
-        item = self.kafka_item(data, at, end, widest) if widest else self.cbor_item(data, at, end, 0x40)
+        item = self.kafka_item(data, at, end, widest) if widest else self.cbor_item(data, at, end, _BYTES)
         if item < 0:
             return item
-        self.value, self.value_size = item >> 31, (item & 0x7FFFFFFF) - 1
+        self.value, self.value_size = item >> _SIZE_BITS, (item & _SIZE_MASK) - 1
         return self.value + self.value_size if self.value_size > 0 else self.value
 
 
@@ -155,11 +170,17 @@ class Walker:
 
     def reserve(self, capacity: raw.i64, kept: raw.i64) -> None:
         """Enlarge the table to `capacity` rows, and keep its first `kept`."""
-        table: bytearray = raw.new_buffer(8 * _TABLE_COLUMNS * capacity)
+        table: bytearray = raw.new_buffer(_CELL_BYTES * _TABLE_COLUMNS * capacity)
         column: raw.i64
         for column in range(_TABLE_COLUMNS if kept else 0):
-            at: raw.i64 = 8 * column * self.capacity
-            raw.copy(raw.output_of(table), 8 * column * capacity, raw.output_of(self._table), at, 8 * kept)
+            at: raw.i64 = _CELL_BYTES * column * self.capacity
+            raw.copy(
+                raw.output_of(table),
+                _CELL_BYTES * column * capacity,
+                raw.output_of(self._table),
+                at,
+                _CELL_BYTES * kept,
+            )
         self._table: bytearray = table
         self.capacity = capacity
         self.timestamps = raw.numbers_of(table)
@@ -178,12 +199,12 @@ class Walker:
         table: raw.Output = raw.output_of(self._table)
         column: raw.i64
         for column in range(_TABLE_COLUMNS):
-            to: raw.i64 = 8 * (column * self.capacity + first)
-            raw.copy(table, to, table, to + 8 * count, 8 * following)
+            to: raw.i64 = _CELL_BYTES * (column * self.capacity + first)
+            raw.copy(table, to, table, to + _CELL_BYTES * count, _CELL_BYTES * following)
 
     def packed_timestamps(self, rows: raw.i64) -> bytes:
         """Return the first rows' timestamps as the bytes of an `array("q")`."""
-        return raw.bytes_at(raw.output_of(self._table), 0, 8 * rows)
+        return raw.bytes_at(raw.output_of(self._table), 0, _CELL_BYTES * rows)
 
     def open(self, body: Buffer, magic: raw.i64, count: raw.i64, last_offset_delta: raw.i64) -> None:
         """Like `start`, for a whole buffer, which stays valid. Also provides the table."""
@@ -198,17 +219,17 @@ class Walker:
         """Begin with the body from `at` to `end`, which the caller has checked to be within `data`."""
         self.data, self.begin, self.end = data, at, end
         self.count, self.last_offset_delta = count, last_offset_delta
-        self.widest = 0 if magic == _MAGIC else 10
+        self.widest = 0 if magic == _MAGIC else _LONG_WIDTH
         self.problem = self.number = self.pairs = 0
         self._at, self._previous_offset, self._column = at, -1, _WHOLE_BODY
         self._is_located = self._is_whole = self._is_produced = False
-        if not 0 <= count <= _MAX_RECORDS or end >= 0x7FFFFFFF:
+        if not 0 <= count <= _MAX_RECORDS or end >= _SIZE_MASK:
             self._fail(_WRONG_COUNT)
 
     def expect_produced(self) -> None:
         """In Kafka's format, allow any offset deltas, but only the varints that Kafka's Java client can read."""
         if self.widest:
-            self.widest, self._is_produced = 5, True
+            self.widest, self._is_produced = _INT_WIDTH, True
 
     def rewind(self) -> None:
         """After the last record of a valid body, begin again. The table must be as `read(0)` left it."""
@@ -303,11 +324,11 @@ class Walker:
         data: raw.Bytes = self.data
         widest: raw.i64 = self.widest
         item: raw.i64 = self.pair.kafka_item(data, self._at, self.end, widest)
-        if item < 0 or item & 0x7FFFFFFF <= 1:
+        if item < 0 or item & _SIZE_MASK <= 1:
             return -item if item < 0 else _TRUNCATED
-        end: raw.i64 = (item >> 31) + (item & 0x7FFFFFFF) - 1
-        self._at = (item >> 31) + 1  # after the unused attributes
-        self.timestamps[row] = self._varint(end, 10)
+        end: raw.i64 = (item >> _SIZE_BITS) + (item & _SIZE_MASK) - 1
+        self._at = (item >> _SIZE_BITS) + 1  # after the unused attributes
+        self.timestamps[row] = self._varint(end, _LONG_WIDTH)
         offset: raw.i64 = self._varint(end, widest)
         if not (self._is_produced or self._previous_offset < offset <= self.last_offset_delta):
             return _WRONG_OFFSET
@@ -315,18 +336,18 @@ class Walker:
         item = self.pair.kafka_item(data, self._at, end, widest)
         if item < 0:
             return -item
-        size: raw.i64 = (item & 0x7FFFFFFF) - 1
-        self.keys[row], self.key_sizes[row] = item >> 31, size
-        item = self.pair.kafka_item(data, (item >> 31) + (size if size > 0 else 0), end, widest)
+        size: raw.i64 = (item & _SIZE_MASK) - 1
+        self.keys[row], self.key_sizes[row] = item >> _SIZE_BITS, size
+        item = self.pair.kafka_item(data, (item >> _SIZE_BITS) + (size if size > 0 else 0), end, widest)
         if item < 0:
             return -item
-        size = (item & 0x7FFFFFFF) - 1
-        self.values[row], self.value_sizes[row] = item >> 31, size
-        item = self.pair.kafka_item(data, (item >> 31) + (size if size > 0 else 0), end, widest)
+        size = (item & _SIZE_MASK) - 1
+        self.values[row], self.value_sizes[row] = item >> _SIZE_BITS, size
+        item = self.pair.kafka_item(data, (item >> _SIZE_BITS) + (size if size > 0 else 0), end, widest)
         if item < 0:
             return -item
-        at: raw.i64 = item >> 31
-        size = (item & 0x7FFFFFFF) - 1
+        at: raw.i64 = item >> _SIZE_BITS
+        size = (item & _SIZE_MASK) - 1
         self.headers[row], self.header_counts[row], self.ends[row], self._at = at, size, end, end
         if size:
             self.pairs += size
@@ -341,12 +362,12 @@ class Walker:
         width: raw.i64 = 0
         while at + width < end:
             byte: raw.u64 = self.data[at + width]
-            if width == widest or (width == 9 and byte > 1):
+            if width == widest or (width == _LONG_WIDTH - 1 and byte > 1):
                 self._at = self._fail(_LONG_VARINT)
                 return 0
-            value |= (byte & 127) << 7 * width
+            value |= (byte & _DIGIT_MASK) << _DIGIT_BITS * width
             width += 1
-            if byte < 128:
+            if byte <= _DIGIT_MASK:
                 self._at = at + width
                 half: raw.i64 = value >> 1
                 return ~half if value & 1 else half
@@ -373,11 +394,11 @@ class Walker:
     def _locate(self, first: raw.i64, step: raw.i64) -> None:
         """Validate the structure, and find the columns. With a `step` of 0, all entries overwrite the row `first`."""
         count: raw.i64 = self.count
-        if self.begin == self.end or self.data[self.begin] != 0x85:  # an array of five items
+        if self.begin == self.end or self.data[self.begin] != _BODY_HEAD:
             self._fail(_WRONG_TYPE)
             return
         self._at = self.begin + 1
-        self.timestamps_from = self._enter(_TIMESTAMPS, _BYTES, 8 * count)
+        self.timestamps_from = self._enter(_TIMESTAMPS, _BYTES, _TIMESTAMP_BYTES * count)
         self.keys_from = self._key_at = self._enter(_KEYS, _ARRAY, count)
         if self.keys_from >= 0:
             self._at = self._strings(self._at, count, self.keys, self.key_sizes, first, step)
@@ -389,7 +410,7 @@ class Walker:
         self.headers_from = self._header_at = self._enter(_HEADERS, _ARRAY, count)
         if self.headers_from >= 0:
             self._at = self._header_lists(self._at, count, first, step)
-        self.offsets_from = self._enter(_OFFSETS, _BYTES, 4 * count)
+        self.offsets_from = self._enter(_OFFSETS, _BYTES, _OFFSET_BYTES * count)
         if self._at != self.end:
             self._fail(_TRAILING_BYTES)
         if self.offsets_from < 0 and count != self.last_offset_delta + 1:
@@ -401,15 +422,15 @@ class Walker:
         if self.problem:
             return -1
         self._column = column
-        if self._at < self.end and self.data[self._at] == 0xF6:
+        if self._at < self.end and self.data[self._at] == _NULL:
             self._at += 1
             return -1
         item: raw.i64 = self.pair.cbor_item(self.data, self._at, self.end, kind)
-        if item < 0 or item & 0x7FFFFFFF != size + 1:
+        if item < 0 or item & _SIZE_MASK != size + 1:
             self._fail(-item if item < 0 else _WRONG_ENTRIES)
             return -1
-        self._at = (item >> 31) + (size if kind == _BYTES else 0)
-        return item >> 31
+        self._at = (item >> _SIZE_BITS) + (size if kind == _BYTES else 0)
+        return item >> _SIZE_BITS
 
     def _strings(
         self, at: raw.i64, count: raw.i64, starts: raw.Numbers, sizes: raw.Numbers, row: raw.i64, step: raw.i64
@@ -418,17 +439,17 @@ class Walker:
         end: raw.i64 = self.end
         _: raw.i64
         for _ in range(count):
-            size: raw.i64 = data[at] ^ 0x40 if end - at > 257 else 25  # then any size below 256 fits
-            if size < 24:
+            size: raw.i64 = data[at] ^ _BYTES if end - at > _SHORT_STRING_BYTES else _TWO_BYTES
+            if size < _ONE_BYTE:
                 at += 1
-            elif size == 24:
+            elif size == _ONE_BYTE:
                 size = data[at + 1]
                 at += 2
             else:
-                item: raw.i64 = self.pair.cbor_item(data, at, end, 0x40)
+                item: raw.i64 = self.pair.cbor_item(data, at, end, _BYTES)
                 if item < 0:
                     return self._fail(-item)
-                at, size = item >> 31, (item & 0x7FFFFFFF) - 1
+                at, size = item >> _SIZE_BITS, (item & _SIZE_MASK) - 1
             starts[row], sizes[row] = at, size
             if size > 0:
                 at += size
@@ -438,14 +459,14 @@ class Walker:
     def _header_lists(self, at: raw.i64, count: raw.i64, row: raw.i64, step: raw.i64) -> raw.i64:
         _: raw.i64
         for _ in range(count):
-            pairs: raw.i64 = self.data[at] ^ 0x80 if at < self.end else 24
-            if pairs < 24:
+            pairs: raw.i64 = self.data[at] ^ _ARRAY if at < self.end else _ONE_BYTE
+            if pairs < _ONE_BYTE:
                 at += 1
             else:
                 item: raw.i64 = self.pair.cbor_item(self.data, at, self.end, _ARRAY)
                 if item < 0:
                     return self._fail(-item)
-                at, pairs = item >> 31, max((item & 0x7FFFFFFF) - 1, 0)
+                at, pairs = item >> _SIZE_BITS, max((item & _SIZE_MASK) - 1, 0)
             if not self._is_located:
                 self.pairs += pairs
             if pairs > _MAX_HEADERS or self.pairs > _MAX_PAIRS:
@@ -463,10 +484,10 @@ class Walker:
         number: raw.i64 = self.number
         row: raw.i64
         for row in range(first, first + rows):
-            self.timestamps[row] = 0 if times < 0 else raw.little_i64_at(data, times + 8 * number)
+            self.timestamps[row] = 0 if times < 0 else raw.little_i64_at(data, times + _TIMESTAMP_BYTES * number)
             offset: raw.i64 = number
             if offsets >= 0:
-                offset = raw.little_i32_at(data, offsets + 4 * number)
+                offset = raw.little_i32_at(data, offsets + _OFFSET_BYTES * number)
                 if not self._previous_offset < offset <= self.last_offset_delta:
                     self._fail(_WRONG_OFFSET)
                 self._previous_offset = offset
