@@ -1,4 +1,4 @@
-"""Compiles patterns in RE2's syntax, and translates between that and the syntax of Python's `re`."""
+"""Compiles patterns in RE2's syntax, and the Python patterns that mean the same in it."""
 
 from __future__ import annotations
 
@@ -6,20 +6,10 @@ import re
 from collections.abc import Callable
 
 from flyq.model.regex.automaton import Automaton
-from flyq.model.regex.characters import POSIX_CLASSES
 from flyq.model.regex.parser import Parser
 
-OPEN_REPETITION = re.compile(r"\{,\d*\}")
+_OPEN_REPETITION = re.compile(r"\{,\d*\}")
 """`a{,3}` is a repetition in Python. For RE2 it is literal text, which no topic name can contain."""
-
-# The constructs of RE2 that Python spells differently.
-_RE2 = re.compile(r"\\Q(.*?)(?:\\E|\Z)|\\.|\[:[a-z]+:\]|\(\?<(?=\w)", re.DOTALL)
-_SPELLINGS = {r"\z": r"\Z", "(?<": "(?P<"} | {f"[:{name}:]": members for name, members in POSIX_CLASSES.items()}
-
-
-def to_python_syntax(pattern: str) -> str:
-    """Translate the constructs that only RE2 has, where `re` has an equivalent."""
-    return _RE2.sub(lambda m: _SPELLINGS.get(m[0], m[0]) if m[1] is None else re.escape(m[1]), pattern)
 
 
 def compile_re2(pattern: str) -> Callable[[str], bool]:
@@ -38,7 +28,7 @@ def compile_equivalent(pattern: re.Pattern[str]) -> Callable[[str], bool] | None
         or not text.isascii()
         or "[:" in text
         or r"\B" in text
-        or OPEN_REPETITION.search(text)
+        or _OPEN_REPETITION.search(text)
     ):
         return None
     try:
