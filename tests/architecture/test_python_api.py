@@ -70,10 +70,11 @@ def test_every_error_has_a_docstring() -> None:
 
 
 def members(cls: type) -> dict[str, Any]:
-    """Return the public methods and properties that a class defines."""
+    """Return the public methods and properties of a class. `Admin` inherits all of its own."""
     return {
         name: member
-        for name, member in vars(cls).items()
+        for base in (cls.__mro__ if cls is flyq.Admin else [cls])
+        for name, member in vars(base).items()
         if not name.startswith("_") and (inspect.isfunction(member) or isinstance(member, property))
     }
 
@@ -107,6 +108,11 @@ def test_public_docstrings_are_complete() -> None:
         if inspect.isclass(target):
             public |= {f"{path}.{name}": member for name, member in members(target).items()}
     assert [f"{path}: {omission}" for path, member in public.items() for omission in omissions(member)] == []
+
+
+def test_the_parts_of_admin_have_no_name_in_common() -> None:
+    names = [name for base in flyq.Admin.__mro__ for name in vars(base) if not name.startswith("__")]
+    assert len(names) == len(set(names))
 
 
 def test_omissions_are_detected() -> None:

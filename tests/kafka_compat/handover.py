@@ -74,7 +74,7 @@ class Deploy:
         for name in CLIENTS:
             for number in itertools.count():
                 request = FindCoordinatorRequest(f"{name}-{number}".encode())
-                found = await self.admin._groups._executor.read(apis.FIND_COORDINATOR, request)
+                found = await self.admin._executor.read(apis.FIND_COORDINATOR, request)
                 if self.cluster.nodes.get(found.coordinator) is coordinator:
                     self.groups[name] = request.group.decode()
                     break

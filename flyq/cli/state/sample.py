@@ -80,17 +80,16 @@ async def _sample(client: AdminClient, request: SampleRequest) -> Sample:
     if names is not None and request.regex:
         names = await select_topics(client, names, regex=True)
     errors: list[str] = []
-    cluster_admin = client.admin._cluster
     cluster, health_responses, states, (listings, groups) = await asyncio.gather(
         client.admin.describe_cluster(),
-        cluster_admin.health(),
+        client.admin._health(),
         client.admin.describe_partitions(names),
         _groups(client, request.groups, errors),
     )
     unresponsive = {broker: error.message for broker, error in health_responses.items() if isinstance(error, FlyqError)}
     logs_requested_at, wall_ms = clock.monotonic(), clock.wall_ms()
     logs, reports = await asyncio.gather(
-        cluster_admin.leader_logs(states, unresponsive_brokers=frozenset(unresponsive)),
+        client.admin._leader_logs(states, unresponsive_brokers=frozenset(unresponsive)),
         client.admin._groups.uncommitted_reports(groups.values(), health_responses.keys() - unresponsive.keys()),
     )
     health = {broker: reasons for broker, reasons in health_responses.items() if not isinstance(reasons, FlyqError)}

@@ -19,7 +19,7 @@ async def partition_logs(
     client: AdminClient, topics: Sequence[TopicInfo | TopicDescription]
 ) -> dict[str, PartitionLogs]:
     """Ask each leader about all its partitions together. Return the logs by topic name."""
-    logs = await client.admin._cluster.leader_logs(
+    logs = await client.admin._leader_logs(
         PartitionDescription(
             topic.name, topic.topic_id, part.partition, part.leader, part.leader_epoch, -1, part.replicas, part.isr
         )

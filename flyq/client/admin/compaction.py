@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
+from datetime import timedelta
 from typing import Any
 
 import msgspec
 
-from flyq.client.admin.executor import RequestExecutor
+from flyq.client.admin.base import BaseAdmin
+from flyq.client.arguments import checked_methods, to_seconds
 from flyq.client.cluster.connection import Connection
 from flyq.model.errors import FlyqError, OutcomeUnknown, RequestTimedOut, error_from_code
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
@@ -54,13 +56,25 @@ class CompactionOutcome(msgspec.Struct):
     error: FlyqError | None = None
 
 
-class CompactionAdmin:
-    def __init__(self, executor: RequestExecutor) -> None:
-        self._executor = executor
-
+@checked_methods
+class CompactionAdmin(BaseAdmin):
     async def describe_compaction(
-        self, topics: Iterable[str] | None, *, compacted_only: bool, raise_errors: bool
+        self, topics: Iterable[str] | None = None, *, compacted_only: bool = False, raise_errors: bool = True
     ) -> list[BrokerCompaction]:
+        """Describe the compaction state of every replica.
+
+        Args:
+            topics: Topic names, or `None` for all topics.
+            compacted_only: Omit topics that are not compacted.
+            raise_errors: If false, omit brokers that fail to respond, unless all do.
+
+        Returns:
+            Each replica's dirty and cleanable bytes, and its compaction activity since the broker started.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            BrokerUnreachable: A broker did not respond.
+        """
         replicas: list[BrokerCompaction] = []
         results = await self.compaction_by_broker(topics, compacted_only=compacted_only)
         errors = [result for result in results.values() if isinstance(result, FlyqError)]
@@ -71,8 +85,17 @@ class CompactionAdmin:
         return sorted(replicas, key=lambda replica: (replica.info.topic, replica.info.partition, replica.broker_id))
 
     async def compaction_by_broker(
-        self, topics: Iterable[str] | None, *, compacted_only: bool
+        self, topics: Iterable[str] | None = None, *, compacted_only: bool = False
     ) -> dict[int, list[BrokerCompaction] | FlyqError]:
+        """Like `describe_compaction`, but grouped by broker.
+
+        Args:
+            topics: Topic names, or `None` for all topics.
+            compacted_only: Omit topics that are not compacted.
+
+        Returns:
+            The replicas' states, or the error, by broker ID.
+        """
         names = None if topics is None else list(dict.fromkeys(topics))
         request = k.DescribeCompactionRequest(names, compacted_only=compacted_only)
 
@@ -91,14 +114,33 @@ class CompactionAdmin:
 
     async def run_compaction(
         self,
-        topics: Iterable[str] | None,
+        topics: Iterable[str] | None = None,
         *,
-        partitions: Collection[int] | None,
-        brokers: Collection[int] | None,
-        wait: bool,
-        wait_seconds: float | None,
-        validate_only: bool,
+        partitions: Collection[int] | None = None,
+        brokers: Collection[int] | None = None,
+        wait: bool = False,
+        wait_seconds: float | timedelta | None = None,
+        validate_only: bool = False,
     ) -> list[CompactionOutcome]:
+        """Compact now, ignoring `min.cleanable.dirty.ratio`.
+
+        `min.compaction.lag.ms` and the broker's bandwidth limit for compaction still apply.
+
+        Args:
+            topics: Topic names, or `None` for all compacted topics.
+            partitions: Partition numbers, or `None` for all.
+            brokers: Broker IDs, or `None` for all brokers.
+            wait: Wait for compaction to finish.
+            wait_seconds: The longest wait, or `None` for no limit.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The outcome for each replica. A failure is reported in the outcome's `error`, not raised.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            BrokerUnreachable: No broker responded.
+        """
         replicas = await self.describe_compaction(topics, compacted_only=topics is None, raise_errors=False)
         by_broker: dict[int, list[k.CompactionInfo]] = {}
         for replica in replicas:
@@ -107,9 +149,9 @@ class CompactionAdmin:
             ):
                 by_broker.setdefault(replica.broker_id, []).append(replica.info)
         loop = asyncio.get_running_loop()
-        deadline = None if wait_seconds is None else loop.time() + wait_seconds
+        deadline = None if wait_seconds is None else loop.time() + to_seconds(wait_seconds)
         runs = [
-            self._run_on_broker(
+            self._compact_on_broker(
                 broker_id, infos, deadline, wait=wait and not validate_only, validate_only=validate_only
             )
             for broker_id, infos in by_broker.items()
@@ -117,7 +159,7 @@ class CompactionAdmin:
         all_outcomes = [outcome for outcomes in await asyncio.gather(*runs) for outcome in outcomes]
         return sorted(all_outcomes, key=lambda replica: (replica.topic, replica.partition, replica.broker_id))
 
-    async def _run_on_broker(
+    async def _compact_on_broker(
         self,
         broker_id: int,
         infos: list[k.CompactionInfo],
@@ -146,10 +188,10 @@ class CompactionAdmin:
             if outcome.attempt:
                 pending[infos[index].topic_id, infos[index].partition] = outcome
         if wait:
-            await self._wait_for_completion(broker_id, pending, deadline)
+            await self._wait_for_compaction(broker_id, pending, deadline)
         return outcomes
 
-    async def _wait_for_completion(
+    async def _wait_for_compaction(
         self, broker_id: int, pending: dict[tuple[int, int], CompactionOutcome], deadline: float | None
     ) -> None:
         delay, loop = _INITIAL_POLL_SECONDS, asyncio.get_running_loop()
@@ -157,17 +199,17 @@ class CompactionAdmin:
             if deadline is not None and loop.time() >= deadline:
                 for outcome in pending.values():
                     message = "compaction has not finished; it continues in the background"
-                    outcome.error = RequestTimedOut(self._executor.cluster.explain(message))
+                    outcome.error = RequestTimedOut(self._cluster.explain(message))
                 return
             await asyncio.sleep(delay)
             delay = min(_MAX_POLL_SECONDS, delay * 1.5)
             chunk = list(pending)[:MAX_PARTITIONS_PER_REQUEST]
-            infos = await self._poll(broker_id, [PartitionRef(*key) for key in chunk])
+            infos = await self._poll_compaction(broker_id, [PartitionRef(*key) for key in chunk])
             for index, key in enumerate(chunk):
                 if _attempt_has_ended(pending[key], infos if isinstance(infos, FlyqError) else infos[index]):
                     del pending[key]
 
-    async def _poll(self, broker_id: int, refs: list[PartitionRef]) -> list[k.CompactionInfo] | FlyqError:
+    async def _poll_compaction(self, broker_id: int, refs: list[PartitionRef]) -> list[k.CompactionInfo] | FlyqError:
         async def query(connection: Connection) -> list[k.CompactionInfo]:
             response = await self._executor.send(
                 connection, apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(partitions=refs)

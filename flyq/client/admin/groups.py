@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from functools import partial
+from collections.abc import Iterable, Mapping
+from datetime import timedelta
+from functools import cached_property
 from typing import Any, TypeAlias
 
 import msgspec
 
-from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
+from flyq.client.admin.departures import departures_of
+from flyq.client.admin.executor import GRACE_SECONDS
+from flyq.client.admin.group_requests import GroupRequests
 from flyq.client.admin.lag import LagReader
+from flyq.client.admin.offset_deletion import delete_offsets
 from flyq.client.admin.topics import TopicAdmin, config_strings
+from flyq.client.arguments import checked_methods, to_ms
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
-from flyq.client.consumer.lag import LAG_TIMEOUT, Lag, measure_lag
+from flyq.client.consumer.lag import LAG_TIMEOUT, Lag
 from flyq.client.group.offsets import as_commit_partition, as_offset, fetch_committed
 from flyq.client.group.removal import remove_members
+from flyq.client.options import GroupConfigs
 from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes
 from flyq.host.clock import SystemClock
@@ -24,23 +30,15 @@ from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import AT_LATEST, PartitionRef, Result
-from flyq.model.messages.history import DescribeHistoryRequest
+from flyq.model.messages.departures import Departure
 from flyq.model.messages.share import DescribeJobsResponse, PartitionJobs
-from flyq.model.reports.group_reports import GroupReports, uncommitted_partitions
-from flyq.model.reports.lag_rows import OffsetLag, committed_offsets, partition_lags
+from flyq.model.reports.lag_rows import committed_offsets, partition_lags
 from flyq.model.reports.queue_jobs import QueueJobs, jobs_request, merge_jobs
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q
 
 GroupName: TypeAlias = str | bytes
 EXPORT_FORMAT = 1
-_OFFSETS_PER_RESPONSE = 2_000
-"""Limits how many groups are described together, to keep responses small."""
-_GROUPS_PER_REQUEST = 500
-_REQUEST_BYTES = 192 * 1024
-"""The size limit for the entries of one request. It leaves a margin below the protocol's limit of 256 KiB."""
-_ENTRY_BYTES = 64
-"""The estimated size of one offset entry, without its metadata string."""
 
 
 class GroupMemberInfo(msgspec.Struct, frozen=True):
@@ -69,12 +67,14 @@ class GroupDescription(msgspec.Struct, frozen=True):
     share: bool = False
 
 
-class GroupAdmin:
-    def __init__(self, executor: RequestExecutor) -> None:
-        self._executor = executor
-        self._cluster = executor.cluster
+@checked_methods
+class GroupAdmin(TopicAdmin):
+    @cached_property
+    def _groups(self) -> GroupRequests:
+        return GroupRequests(self._executor)
 
     async def list_groups(self) -> list[o.GroupListing]:
+        """Return all consumer groups, sorted by ID."""
         listings: list[o.GroupListing] = []
         while True:
             after = listings[-1].group if listings else b""
@@ -83,27 +83,22 @@ class GroupAdmin:
             if not page.more or not page.groups:
                 return listings
 
-    async def most_active(self) -> list[bytes]:
-        """Return the ids of one page of groups, those in use first."""
-        page = await self._executor.read(apis.LIST_GROUPS, o.ListGroupsRequest(active_first=True))
-        return [listing.group for listing in page.groups]
-
-    async def waiting_clients(self, coordinators: Iterable[int]) -> dict[bytes, o.WaitingClients]:
-        """Return, by group, the clients that wait for the members of the other protocol to leave (O11).
-
-        Only a group's coordinator knows them. One that does not respond is left out.
-        """
-        request = o.ListGroupsRequest(waiting=True)
-        pages = await self._executor.ask_brokers(
-            lambda connection: self._executor.send(connection, apis.LIST_GROUPS, request),
-            sorted({broker for broker in coordinators if broker >= 0}),
-        )
-        listings = (listing for page in pages.values() if not isinstance(page, FlyqError) for listing in page.groups)
-        return {listing.group: listing.waiting for listing in listings if listing.waiting is not None}
-
     async def describe_groups(
-        self, groups: Iterable[GroupName], *, raise_errors: bool
+        self, groups: Iterable[GroupName], *, raise_errors: bool = True
     ) -> dict[bytes, GroupDescription]:
+        """Describe consumer groups.
+
+        Args:
+            groups: Group IDs.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The members, assignments, committed offsets and configuration by group ID.
+
+        Raises:
+            UnknownGroup: The group does not exist.
+            NotAvailable: The broker described none of the groups.
+        """
         ids = _group_ids(groups)
         infos: list[o.GroupInfo] = []
         while len(infos) < len(ids):  # a response may cover fewer groups than requested
@@ -120,6 +115,14 @@ class GroupAdmin:
         return descriptions
 
     async def group_offsets(self, group: GroupName) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Fetch a group's committed offsets, including every commit completed before this call.
+
+        Args:
+            group: The group ID.
+
+        Returns:
+            The committed offset by partition.
+        """
         committed = await fetch_committed(self._cluster, id_bytes("group", group), None)
         names = await self._topic_names()
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
@@ -130,7 +133,17 @@ class GroupAdmin:
         return offsets
 
     async def group_lag(self, group: GroupName) -> dict[TopicPartition, Lag]:
-        [info] = (await self.describe([id_bytes("group", group)])).values()
+        """Measure a group's lag.
+
+        Args:
+            group: The group ID.
+
+        Returns:
+            The lag in records and seconds for each partition that has a committed offset, or that is assigned and
+            known to have lag. For a queue, `jobs` counts the waiting, running and retrying jobs, and `seconds` is the
+            age of the oldest.
+        """
+        [info] = (await self._groups.describe([id_bytes("group", group)])).values()
         if not info.share:  # unlike the description, this raises the group's error
             entries = (await fetch_committed(self._cluster, id_bytes("group", group), None)).values()
             info = msgspec.structs.replace(info, offsets=[entry for entry in entries if as_offset(entry) is not None])
@@ -138,7 +151,7 @@ class GroupAdmin:
         reader = LagReader(self._cluster, names, LAG_TIMEOUT)
         measured = await reader.read(committed_offsets(info))
         raise_first_error({reader.partition(key): result for key, result in measured.items()})
-        reports = await self.uncommitted_reports([info])
+        reports = await self._groups.uncommitted_reports([info])
         lags = {}
         for row in partition_lags(info, names, measured, reports, SystemClock().wall_ms()):
             tp = TopicPartition(row.topic, row.partition)
@@ -148,37 +161,38 @@ class GroupAdmin:
                 lags[tp] = Lag(row.lag, row.seconds, row.report.start, row.report.end)
         return lags
 
-    async def uncommitted_reports(
-        self, infos: Iterable[o.GroupInfo], brokers: Iterable[int] | None = None
-    ) -> GroupReports:
-        """Return the `reports` of the groups that have an assigned partition without a committed offset."""
-        return await self.reports([info for info in infos if uncommitted_partitions(info)], brokers)
-
-    async def reports(self, infos: Iterable[o.GroupInfo], brokers: Iterable[int] | None = None) -> GroupReports:
-        """Ask brokers (default: all) about consumer groups. A failure or a denial only makes the result incomplete."""
-        groups = [info.group for info in infos if info.has_reports]
-        if not groups:
-            return GroupReports(complete=False)
-        only = groups if len(groups) <= _GROUPS_PER_REQUEST else []
-        request = DescribeHistoryRequest(
-            samples=False, events=False, groups=True, only_groups=only, group_partitions=True
-        )
-        ask = partial(self._executor.send, api=apis.DESCRIBE_HISTORY, request=request)
-        try:
-            return GroupReports((await self._executor.ask_brokers(ask, brokers)).values())
-        except FlyqError as error:
-            return GroupReports([error])
-
     async def queue_jobs(
         self,
         group: GroupName,
-        state: str | None,
-        scheduled: bool,
-        limit: int,
-        timeout_seconds: float | None,
-        raise_errors: bool,
+        *,
+        state: str | None = None,
+        scheduled: bool = True,
+        limit: int = 100,
+        timeout_ms: int | timedelta | None = None,
+        raise_errors: bool = True,
     ) -> QueueJobs:
-        [info] = (await self.describe([id_bytes("group", group)])).values()
+        """List a queue's running and retrying jobs, in the topics that the user may describe.
+
+        Args:
+            group: The group ID.
+            state: `running`, `retrying`, or `scheduled` for only the retrying jobs whose first attempt is not due.
+                The default is all.
+            scheduled: If false, leave out the scheduled jobs.
+            limit: The maximum number of jobs, from 1 to 500.
+            timeout_ms: How long to wait for partition leaders, in milliseconds. The default is `request_timeout_ms`.
+            raise_errors: If false, report the errors of partitions in the result instead of raising the first.
+
+        Returns:
+            The running jobs and then the retrying ones, each by decreasing age, with their workers and attempts.
+            With `state="scheduled"`, the jobs are in order of due time.
+
+        Raises:
+            UnknownGroup: The group does not exist.
+            WrongGroupType: The group is not a queue.
+            InvalidRequest: `state` or `limit` is invalid.
+        """
+        timeout_seconds = None if timeout_ms is None else to_ms(timeout_ms) / 1000
+        [info] = (await self._groups.describe([id_bytes("group", group)])).values()
         template, names = jobs_request(info, state, limit, scheduled), await self._topic_names()
 
         async def query(connection: Connection, refs: list[LeaderRef]) -> list[PartitionJobs]:
@@ -193,12 +207,30 @@ class GroupAdmin:
             raise_first_error(results)
         return merge_jobs(results, template)
 
-    async def _topic_names(self) -> dict[int, str]:
-        return {topic.topic_id: topic.name for topic in await TopicAdmin(self._executor).list_topics()}
-
     async def delete_groups(
-        self, groups: Iterable[GroupName], *, dry_run: bool, timeout_ms: int, raise_errors: bool
+        self,
+        groups: Iterable[GroupName],
+        *,
+        dry_run: bool = False,
+        timeout_ms: int | timedelta = 30_000,
+        raise_errors: bool = True,
     ) -> dict[bytes, FlyqError | None]:
+        """Delete empty groups and their committed offsets.
+
+        Args:
+            groups: Group IDs.
+            dry_run: Validate the request without applying it.
+            timeout_ms: How long the broker may take, in milliseconds.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The error by group ID, or `None` on success.
+
+        Raises:
+            GroupHasMembers: The group has active members.
+            UnknownGroup: The group does not exist.
+        """
+        timeout_ms = to_ms(timeout_ms)
         ids = _group_ids(groups)
         errors: dict[bytes, FlyqError | None] = {}
         for start in range(0, len(ids), MAX_GROUPS_PER_REQUEST):
@@ -211,7 +243,23 @@ class GroupAdmin:
                 raise error
         return errors
 
-    async def remove_group_members(self, group: GroupName, members: Iterable[bytes], *, timeout_ms: int) -> int:
+    async def remove_group_members(
+        self, group: GroupName, members: Iterable[bytes] = (), *, timeout_ms: int | timedelta = 30_000
+    ) -> int:
+        """Remove members from a group. Members that are still running may rejoin.
+
+        Args:
+            group: The group ID.
+            members: Member IDs. Empty means all.
+            timeout_ms: How long the broker may take, in milliseconds.
+
+        Returns:
+            The number of members being removed.
+
+        Raises:
+            UnknownGroup: The group does not exist.
+        """
+        timeout_ms = to_ms(timeout_ms)
         request = o.RemoveMembersRequest(id_bytes("group", group), list(members), timeout_ms)
         return await remove_members(self._cluster, request, GRACE_SECONDS)
 
@@ -221,8 +269,25 @@ class GroupAdmin:
         offsets: Mapping[TopicPartition, int | OffsetAndMetadata | None],
         *,
         dry_run: bool = False,
-        timeout_ms: int = 30_000,
+        timeout_ms: int | timedelta = 30_000,
     ) -> None:
+        """Atomically set the committed offsets of an empty group, creating the group if needed.
+
+        Args:
+            group: The group ID.
+            offsets: New offsets for 1 to 5,000 partitions. `None` deletes a committed offset.
+            dry_run: Validate the request without applying it.
+            timeout_ms: How long the broker may take, in milliseconds.
+
+        Raises:
+            GroupHasMembers: The group has active members.
+            UnknownTopic: A topic does not exist.
+            UnknownPartition: A partition does not exist.
+            OffsetConflict: An offset was changed concurrently.
+            OffsetOutOfRange: The group is a queue, and an offset is beyond the end of its partition.
+            UsageError: `offsets` is empty or too large.
+        """
+        timeout_ms = to_ms(timeout_ms)
         if not 1 <= len(offsets) <= MAX_COMMIT_ENTRIES:
             raise UsageError(f"a reset must cover 1 to {MAX_COMMIT_ENTRIES} partitions, not {len(offsets)}")
         parts = []
@@ -236,34 +301,90 @@ class GroupAdmin:
             parts.append(o.ResetPartition(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata))
         request = o.ResetOffsetsRequest(id_bytes("group", group), parts, timeout_ms, dry_run)
         positions = {TopicPartition(*tp): p.offset for tp, p in zip(offsets, parts, strict=True) if p.offset}
-        if positions and (await self.describe([request.group]))[request.group].share:
+        if positions and (await self._groups.describe([request.group]))[request.group].share:
             await self._check_within_logs(positions, timeout_ms)
         await self._write_or_raise(apis.RESET_OFFSETS, request, timeout_ms)
 
-    async def _check_within_logs(self, positions: Mapping[TopicPartition, int], timeout_ms: int) -> None:
-        """Refuse a queue's offset beyond the log. Unlike a consumer, a worker has no `auto_offset_reset` for it."""
-        queries = dict.fromkeys(positions, AT_LATEST)
-        ends = await list_offsets(self._cluster, queries, timeout=timeout_ms / 1000, read_uncommitted=True)
-        raise_first_error(ends)
-        for tp, end in ends.items():
-            if not isinstance(end, FlyqError) and positions[tp] > end.offset:
-                raise OffsetOutOfRange(
-                    f"{tp} ends at offset {end.offset}, so a queue at offset {positions[tp]} would skip future jobs"
-                )
+    async def delete_group_offsets(
+        self,
+        group: GroupName,
+        partitions: Iterable[TopicPartition],
+        *,
+        dry_run: bool = False,
+        raise_errors: bool = True,
+    ) -> dict[TopicPartition, FlyqError | None]:
+        """Delete committed offsets in topics to which no member subscribes. The group may be running.
+
+        Args:
+            group: The group ID.
+            partitions: The partitions. Each succeeds or fails separately, and one without an offset succeeds.
+            dry_run: Validate the request without applying it.
+            raise_errors: If false, return the error of a partition that fails, instead of raising it.
+
+        Returns:
+            Each partition's error, or `None`.
+
+        Raises:
+            GroupSubscribedToTopic: A member subscribes to a partition's topic.
+            UnknownGroup: The group does not exist.
+            UnknownPartition: A topic or partition does not exist.
+            WrongGroupType: The group is a queue.
+        """
+        group_id = id_bytes("group", group)
+        return await delete_offsets(self._executor, group_id, partitions, dry_run=dry_run, raise_errors=raise_errors)
+
+    async def group_departures(self, group: GroupName) -> list[Departure]:
+        """List the members that have recently left a group or queue, with the reasons.
+
+        Args:
+            group: The group ID.
+
+        Returns:
+            The latest departures that the group's current coordinator has seen, newest first.
+
+        Raises:
+            UnknownGroup: The group does not exist.
+        """
+        infos = await self._groups.describe([id_bytes("group", group)])
+        [found] = (await departures_of(self._executor, infos.values())).values()
+        if isinstance(found, FlyqError):
+            raise found
+        return found
 
     async def alter_group(
-        self, group: GroupName, set: Mapping[str, Any] | None, remove: Iterable[str], *, timeout_ms: int
+        self,
+        group: GroupName,
+        set: GroupConfigs | None = None,
+        remove: Iterable[str] = (),
+        *,
+        timeout_ms: int | timedelta = 30_000,
     ) -> None:
+        """Change the configuration of a group, creating the group if needed.
+
+        Args:
+            group: The group ID.
+            set: Values for `assignor`, `session.timeout.ms`, `heartbeat.interval.ms`, `offsets.retention.ms`,
+                `max.members`, or a queue's `share.*` and `errors.deadletterqueue.*` keys.
+            remove: Keys to reset to their defaults.
+            timeout_ms: How long the broker may take, in milliseconds.
+
+        Raises:
+            InvalidConfig: A configuration key or value is invalid.
+        """
+        timeout_ms = to_ms(timeout_ms)
         configs = config_strings(set or {})
         request = o.AlterGroupRequest(id_bytes("group", group), configs, list(remove), timeout_ms)
         await self._write_or_raise(apis.ALTER_GROUP, request, timeout_ms)
 
-    async def _write_or_raise(self, api: Api[Q, o.GroupResult], request: Q, timeout_ms: int) -> None:
-        result = await self._executor.write(api, request, timeout_ms)
-        if (error := _error(result)) is not None:
-            raise error
-
     async def export_group_offsets(self, group: GroupName) -> dict[str, Any]:
+        """Export a group's committed offsets.
+
+        Args:
+            group: The group ID.
+
+        Returns:
+            JSON-serializable data for `import_group_offsets`.
+        """
         offsets = await self.group_offsets(group)
         return {
             "format": EXPORT_FORMAT,
@@ -280,8 +401,22 @@ class GroupAdmin:
         }
 
     async def import_group_offsets(
-        self, data: Mapping[str, Any], group: GroupName | None, *, dry_run: bool
+        self, data: Mapping[str, Any], group: GroupName | None = None, *, dry_run: bool = False
     ) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Apply exported offsets, as `reset_group_offsets` does.
+
+        Args:
+            data: The result of `export_group_offsets`.
+            group: The target group, or `None` for the group that was exported.
+            dry_run: Validate the request without applying it.
+
+        Returns:
+            The offsets that were set.
+
+        Raises:
+            InvalidRequest: `data` is not a supported export.
+            GroupHasMembers: The group has active members.
+        """
         try:
             if data["format"] != EXPORT_FORMAT:
                 raise InvalidRequest(f"the export has format {data['format']!r}; expected format {EXPORT_FORMAT}")
@@ -297,58 +432,24 @@ class GroupAdmin:
         await self.reset_group_offsets(name, offsets, dry_run=dry_run)
         return offsets
 
-    async def describe(self, groups: Mapping[bytes, int] | Iterable[bytes]) -> dict[bytes, o.GroupInfo]:
-        """Return the broker's raw group descriptions, for the CLI.
+    async def _topic_names(self) -> dict[int, str]:
+        return {topic.topic_id: topic.name for topic in await self.list_topics()}
 
-        If `groups` is a mapping, it gives each group's expected number of offsets, which is used to size the requests.
-        """
-        offset_counts = groups if isinstance(groups, Mapping) else dict.fromkeys(groups, 100)
-        descriptions: dict[bytes, o.GroupInfo] = {}
-        async for info in self._describe_in_chunks(offset_counts):
-            descriptions[info.group] = info
-        return descriptions
+    async def _check_within_logs(self, positions: Mapping[TopicPartition, int], timeout_ms: int) -> None:
+        """Refuse a queue's offset beyond the log. Unlike a consumer, a worker has no `auto_offset_reset` for it."""
+        queries = dict.fromkeys(positions, AT_LATEST)
+        ends = await list_offsets(self._cluster, queries, timeout=timeout_ms / 1000, read_uncommitted=True)
+        raise_first_error(ends)
+        for tp, end in ends.items():
+            if not isinstance(end, FlyqError) and positions[tp] > end.offset:
+                raise OffsetOutOfRange(
+                    f"{tp} ends at offset {end.offset}, so a queue at offset {positions[tp]} would skip future jobs"
+                )
 
-    async def _describe_in_chunks(self, offset_counts: Mapping[bytes, int]) -> AsyncIterator[o.GroupInfo]:
-        """Yield each group's description. Groups that the broker omits to limit its response are requested again."""
-        remaining = list(offset_counts)
-        while remaining:
-            chunk: list[bytes] = []
-            offset_budget = _OFFSETS_PER_RESPONSE
-            while len(chunk) < min(len(remaining), _GROUPS_PER_REQUEST) and (offset_budget > 0 or not chunk):
-                offset_budget -= offset_counts[remaining[len(chunk)]]
-                chunk.append(remaining[len(chunk)])
-            response = await self._executor.read(apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(chunk))
-            if not response.groups:
-                raise NotAvailable("the broker described none of the requested groups")
-            for info in response.groups:
-                yield info
-            remaining = remaining[len(response.groups) :]
-
-    async def measure_lag(
-        self,
-        offsets: Mapping[TopicPartition, int],
-        *,
-        timeout: float,
-        times: bool = True,
-        read_uncommitted: bool = False,
-    ) -> dict[TopicPartition, OffsetLag | FlyqError]:
-        """Return how far each offset is behind its partition's end, or the partition's error.
-
-        With `times`, also look up the timestamp of the next unread record.
-        """
-        return await measure_lag(
-            self._cluster, offsets, timeout=timeout, times=times, read_uncommitted=read_uncommitted
-        )
-
-    async def reset_offsets(
-        self, group: bytes, resets: Sequence[o.ResetPartition], *, timeout_ms: int = 30_000, dry_run: bool = False
-    ) -> None:
-        """Send offset resets that the CLI has prepared. They are atomic only if they fit in one request."""
-        for part in split_resets(resets):
-            request = o.ResetOffsetsRequest(group, part, timeout_ms, dry_run)
-            response = await self._executor.write(apis.RESET_OFFSETS, request, timeout_ms)
-            if response.error:
-                raise error_from_code(response.error, response.message, response.details)
+    async def _write_or_raise(self, api: Api[Q, o.GroupResult], request: Q, timeout_ms: int) -> None:
+        result = await self._executor.write(api, request, timeout_ms)
+        if (error := _error(result)) is not None:
+            raise error
 
 
 def _group_ids(groups: Iterable[GroupName]) -> list[bytes]:
@@ -377,17 +478,3 @@ def _group_description(group: bytes, info: o.GroupInfo, names: Mapping[int, str]
         if e.topic_id in names and (offset := as_offset(e)) is not None
     }
     return GroupDescription(group, info.state, info.coordinator, dict(info.configs), members, offsets, share=info.share)
-
-
-def split_resets(resets: Sequence[o.ResetPartition]) -> list[list[o.ResetPartition]]:
-    """Split resets to fit the request size limits."""
-    parts: list[list[o.ResetPartition]] = []
-    size = 0
-    for reset in resets:
-        cost = _ENTRY_BYTES + len(reset.metadata)
-        if not parts or size + cost > _REQUEST_BYTES or len(parts[-1]) >= MAX_COMMIT_ENTRIES:
-            parts.append([])
-            size = 0
-        parts[-1].append(reset)
-        size += cost
-    return parts

@@ -8,12 +8,13 @@ from collections.abc import Collection, Iterable, Sequence
 
 import msgspec
 
-from flyq.client.admin.executor import RequestExecutor
+from flyq.client.admin.base import BaseAdmin
+from flyq.client.arguments import checked_methods
 from flyq.client.cluster.connection import Connection
 from flyq.model.errors import FlyqError, error_from_code
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB
+from flyq.model.messages import cluster as c
 from flyq.model.messages import index as i
-from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
 
@@ -55,12 +56,18 @@ class IndexRebuild(msgspec.Struct, frozen=True):
     secondary: int = 0
 
 
-class IndexAdmin:
-    def __init__(self, executor: RequestExecutor) -> None:
-        self._executor = executor
-        self._cluster = executor.cluster
+@checked_methods
+class IndexAdmin(BaseAdmin):
+    async def describe_indexes(self, states: Sequence[c.PartitionDescription]) -> list[BrokerIndex]:
+        """Describe the indexes of every replica, omitting brokers that fail to respond.
 
-    async def describe_indexes(self, states: Sequence[PartitionDescription]) -> list[BrokerIndex]:
+        Args:
+            states: Partitions, as returned by `describe_partitions`.
+
+        Returns:
+            For each index: its strategy, density and gaps, how much data it does not cover yet, and any error.
+        """
+
         async def query(refs: list[PartitionRef], connection: Connection) -> list[i.IndexInfo]:
             indexes: list[i.IndexInfo] = []
             while refs:
@@ -79,7 +86,19 @@ class IndexAdmin:
                 indexes += [BrokerIndex(broker_id, index) for index in results]
         return indexes
 
-    async def verify_indexes(self, states: Sequence[PartitionDescription], kinds: Collection[str]) -> list[IndexCheck]:
+    async def verify_indexes(
+        self, states: Sequence[c.PartitionDescription], kinds: Collection[str] = ()
+    ) -> list[IndexCheck]:
+        """Verify every replica's indexes, reading its whole log once per index. Brokers rebuild faulty indexes.
+
+        Args:
+            states: Partitions, as returned by `describe_partitions`.
+            kinds: Indexes to include: secondary index fields, or `"offset,time"` for the offset and time indexes.
+                Empty means all.
+
+        Returns:
+            The faults, or the error, for each index of each replica.
+        """
         targets = [
             (broker, state, i.OFFSETS_AND_TIMES)
             for state in states
@@ -99,29 +118,30 @@ class IndexAdmin:
             targets += [(broker, by_id[topic_id, partition], kind) for kind in kinds if kind != i.OFFSETS_AND_TIMES]
         limit = asyncio.Semaphore(4)
 
-        async def verify_index(broker_id: int, state: PartitionDescription, kind: str) -> IndexCheck:
+        async def verify_index(broker_id: int, state: c.PartitionDescription, kind: str) -> IndexCheck:
             check = IndexCheck(broker_id, state.topic, state.partition, [], kind=kind)
             async with limit:
                 try:
-                    await self._verify(broker_id, state, kind, check.faults)
+                    await self._verify_index(broker_id, state, kind, check.faults)
                 except FlyqError as error:
                     return msgspec.structs.replace(check, error=error)
             return check
 
         return list(await asyncio.gather(*(verify_index(*target) for target in targets)))
 
-    async def _verify(self, broker_id: int, state: PartitionDescription, kind: str, faults: list[i.IndexGap]) -> None:
-        offset = 0
-        while offset >= 0:
-            connection = await self._cluster.connection(broker_id)
-            request = i.VerifyIndexesRequest(state.topic_id, state.partition, offset, VERIFY_BYTES, kind)
-            response, _ = await self._cluster.request(
-                connection, apis.VERIFY_INDEXES, request, i.VerifyIndexesResponse, timeout=VERIFY_SECONDS
-            )
-            faults += response.faults
-            offset = response.next_offset
+    async def rebuild_indexes(
+        self, states: Sequence[c.PartitionDescription], kinds: Sequence[str] = ()
+    ) -> list[IndexRebuild]:
+        """Start rebuilding every replica's indexes in the background. `describe_indexes` shows the progress.
 
-    async def rebuild_indexes(self, states: Sequence[PartitionDescription], kinds: Sequence[str]) -> list[IndexRebuild]:
+        Args:
+            states: Partitions, as returned by `describe_partitions`.
+            kinds: Indexes to include: secondary index fields, or `"offset,time"` for the offset and time indexes.
+                Empty means all.
+
+        Returns:
+            The work scheduled, or the error, for each replica.
+        """
         names = {(state.topic_id, state.partition): state.topic for state in states}
 
         async def query(refs: list[PartitionRef], connection: Connection) -> list[i.RebuildResult]:
@@ -145,8 +165,21 @@ class IndexAdmin:
                 )
         return rebuilds
 
+    async def _verify_index(
+        self, broker_id: int, state: c.PartitionDescription, kind: str, faults: list[i.IndexGap]
+    ) -> None:
+        offset = 0
+        while offset >= 0:
+            connection = await self._cluster.connection(broker_id)
+            request = i.VerifyIndexesRequest(state.topic_id, state.partition, offset, VERIFY_BYTES, kind)
+            response, _ = await self._cluster.request(
+                connection, apis.VERIFY_INDEXES, request, i.VerifyIndexesResponse, timeout=VERIFY_SECONDS
+            )
+            faults += response.faults
+            offset = response.next_offset
 
-def _by_broker(states: Iterable[PartitionDescription]) -> list[tuple[int, list[PartitionRef]]]:
+
+def _by_broker(states: Iterable[c.PartitionDescription]) -> list[tuple[int, list[PartitionRef]]]:
     """Group replicas by broker, in chunks that fit into one request."""
     refs: dict[int, list[PartitionRef]] = {}
     for state in states:

@@ -6,13 +6,14 @@ import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from datetime import timedelta
 from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from flyq.client.admin.cluster import ClusterAdmin
-from flyq.client.admin.executor import RequestExecutor
+from flyq.client.admin.partitions import PartitionAdmin
 from flyq.client.admin.planner import Planner
+from flyq.client.arguments import checked_methods, to_ms, to_seconds
 from flyq.client.cluster.connection import Connection
 from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.model.disk_headroom import usable_bytes
@@ -73,9 +74,6 @@ class Reassignment(msgspec.Struct, frozen=True):
         return TopicPartition(self.topic, self.partition)
 
 
-Targets = Mapping[TopicPartition, Sequence[int]] | Iterable[Reassignment]
-
-
 class _PartitionStatus(NamedTuple):
     """A partition's replica assignment, with its state and a description of its leader's log if these are known."""
 
@@ -98,41 +96,53 @@ class _PartitionStatus(NamedTuple):
         return {broker: log.size * lags.get(broker, records) // records for broker in syncing_brokers}
 
 
-class ReassignmentAdmin:
-    def __init__(self, executor: RequestExecutor, cluster: ClusterAdmin) -> None:
-        self._executor = executor
-        self._cluster = cluster
+@checked_methods
+class ReassignmentAdmin(PartitionAdmin):
+    async def spread_coordinators(self, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False) -> int:
+        """Even out the coordinators of groups and transactions over the brokers. Groups keep their assignments.
 
-    async def _assignments(
-        self, topics: Iterable[str] | None = None, *, all_partitions: bool = False
-    ) -> dict[TopicPartition, r.Assignment]:
-        names = None if topics is None else sorted(set(topics))
-        assignments = {}
-        for chunk in [None] if names is None else _chunks(names):
-            request = r.ListReassignmentsRequest(chunk, all_partitions=all_partitions)
-            while True:
-                page = await self._executor.read(apis.LIST_REASSIGNMENTS, request)
-                assignments.update(
-                    {
-                        TopicPartition(assignment.topic, assignment.partition): assignment
-                        for assignment in page.partitions
-                    }
-                )
-                if page.next_page is None:
-                    break
-                request.after = page.next_page
-        return assignments
+        Args:
+            timeout_ms: How long the broker may take.
+            validate_only: Only count the moves.
 
-    async def _assignments_of(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, r.Assignment]:
-        assignments = await self._assignments({topic for topic, _ in partitions}, all_partitions=True)
-        for tp in map(TopicPartition._make, partitions):
-            if tp not in assignments:
-                raise UnknownPartition(f"topic {tp.topic} has no partition {tp.partition}")
-        return {tp: assignments[tp] for tp in map(TopicPartition._make, partitions)}
+        Returns:
+            The number of `__consumer_offsets` partitions that got another coordinator.
+        """
+        timeout_ms = to_ms(timeout_ms)
+        # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
+        request = r.SpreadCoordinatorsRequest(
+            raise_feature_level=True, timeout_ms=timeout_ms, validate_only=validate_only
+        )
+        return (await self._executor.write(apis.SPREAD_COORDINATORS, request, timeout_ms)).moved
 
-    async def plan(
-        self, topics: Iterable[str] | None, factor: int | None, drain: Collection[int], min_factor: int = 1
+    async def plan_reassignments(
+        self,
+        topics: Iterable[str] | None = None,
+        *,
+        replication_factor: int | None = None,
+        drain: Collection[int] = (),
+        min_replication_factor: int = 1,
     ) -> list[Reassignment]:
+        """Plan rack-aware replica moves without starting them.
+
+        Without `replication_factor` and `drain`, the plan balances the replicas and each topic's leaders.
+
+        Args:
+            topics: The topics to change, or None for all.
+            replication_factor: Add or remove replicas until each partition has this many.
+            drain: Move all replicas off these brokers.
+            min_replication_factor: Add replicas to each partition that would have fewer than this.
+
+        Returns:
+            A plan for `reassign_partitions`. It includes the relevant reassignments that are already running.
+
+        Raises:
+            InvalidReplicationFactor: Too few live brokers can hold the replicas.
+            InvalidRequest: A new replica fits on no broker's disk.
+            UnknownBroker: A broker in `drain` is not registered.
+            UnknownTopic: A topic does not exist.
+        """
+        factor, min_factor = replication_factor, min_replication_factor
         if factor is not None and factor < 1:
             raise InvalidReplicationFactor(f"the replication factor must be at least 1, not {factor}")
         selected = await self._assignments(topics, all_partitions=True)
@@ -166,9 +176,33 @@ class ReassignmentAdmin:
         await in_own_thread(compute)
         return await self._with_progress(_retargeted(selected, planner.replicas))
 
-    async def reassign(
-        self, targets: Targets, throttle: int | None, timeout_ms: int, validate_only: bool
+    async def reassign_partitions(
+        self,
+        targets: Mapping[TopicPartition, Sequence[int]] | Iterable[Reassignment],
+        *,
+        throttle: int | None = None,
+        timeout_ms: int | timedelta = 30_000,
+        validate_only: bool = False,
     ) -> list[Reassignment]:
+        """Start moving replicas, or change running reassignments. Nothing starts if any target is invalid.
+
+        Args:
+            targets: A plan, or each partition's new brokers with the preferred leader first.
+            throttle: The bytes per second that each broker may send to new replicas. 0 is unlimited; None keeps the
+                throttle of a running reassignment.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The reassignments, without partitions that already have their target replicas.
+
+        Raises:
+            InvalidRequest: A broker is unknown, listed twice, being decommissioned, or short of disk space.
+            MetadataConflict: The plan is outdated, or would remove a new replica that is still needed.
+            UnknownPartition: A partition does not exist.
+            UnknownTopic: A topic does not exist.
+        """
+        timeout_ms = to_ms(timeout_ms)
         if throttle is not None and throttle < 0:
             raise InvalidRequest(f"the throttle must be 0 (unlimited) or a positive number of bytes, not {throttle}")
         expected_replicas = {}
@@ -186,8 +220,103 @@ class ReassignmentAdmin:
             r.ReplicaTarget(a.topic_id, a.partition, target_replicas[tp], expected_replicas.get(tp))
             for tp, a in current.items()
         ]
-        await self._alter(entries, throttle, timeout_ms, validate_only)
+        await self._alter_reassignments(entries, throttle, timeout_ms, validate_only)
         return changes if throttle is None else [msgspec.structs.replace(move, throttle=throttle) for move in changes]
+
+    async def list_reassignments(self, topics: Iterable[str] | None = None) -> list[Reassignment]:
+        """List the running reassignments.
+
+        Args:
+            topics: The topics, or None for all.
+
+        Returns:
+            The reassignments with their progress, ordered by topic and partition.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+        """
+        return await self._with_progress(list((await self._assignments(topics)).values()))
+
+    async def cancel_reassignments(
+        self,
+        partitions: Iterable[TopicPartition] | None = None,
+        *,
+        timeout_ms: int | timedelta = 30_000,
+        validate_only: bool = False,
+    ) -> list[TopicPartition]:
+        """Cancel running reassignments, so that the partitions go back to their original replicas.
+
+        Args:
+            partitions: The partitions, or None for all.
+            timeout_ms: How long the broker may take, in milliseconds.
+            validate_only: Validate the request without applying it.
+
+        Returns:
+            The partitions whose reassignment was cancelled.
+
+        Raises:
+            MetadataConflict: A partition has no leader, or too few of its original replicas are in sync.
+        """
+        timeout_ms = to_ms(timeout_ms)
+        current = await self._assignments() if partitions is None else await self._assignments_of(list(partitions))
+        entries = [r.ReplicaTarget(assignment.topic_id, assignment.partition) for assignment in current.values()]
+        changed = await self._alter_reassignments(entries, None, timeout_ms, validate_only)
+        return [tp for tp, cancelled in zip(current, changed, strict=True) if cancelled]
+
+    async def wait_for_reassignments(
+        self, partitions: Iterable[TopicPartition] | None = None, *, timeout: float | timedelta | None = None
+    ) -> None:
+        """Wait until reassignments have completed or were cancelled, even while brokers restart.
+
+        Args:
+            partitions: The partitions, or None for all.
+            timeout: The longest wait in seconds, or None for no limit.
+
+        Raises:
+            RequestTimedOut: The timeout expired. The reassignments continue.
+        """
+        timeout = to_seconds(timeout)
+        selected = None if partitions is None else set(partitions)
+        try:
+            async with asyncio.timeout(timeout):
+                while True:
+                    try:
+                        if not any(selected is None or tp in selected for tp in await self._assignments()):
+                            return
+                    except FlyqError as error:
+                        if not error.retriable:
+                            raise
+                    await asyncio.sleep(_POLL_SECONDS)
+        except TimeoutError:
+            message = f"the reassignments did not end within {timeout} s; they continue"
+            raise RequestTimedOut(self._cluster.explain(message)) from None
+
+    async def _assignments(
+        self, topics: Iterable[str] | None = None, *, all_partitions: bool = False
+    ) -> dict[TopicPartition, r.Assignment]:
+        names = None if topics is None else sorted(set(topics))
+        assignments = {}
+        for chunk in [None] if names is None else _chunks(names):
+            request = r.ListReassignmentsRequest(chunk, all_partitions=all_partitions)
+            while True:
+                page = await self._executor.read(apis.LIST_REASSIGNMENTS, request)
+                assignments.update(
+                    {
+                        TopicPartition(assignment.topic, assignment.partition): assignment
+                        for assignment in page.partitions
+                    }
+                )
+                if page.next_page is None:
+                    break
+                request.after = page.next_page
+        return assignments
+
+    async def _assignments_of(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, r.Assignment]:
+        assignments = await self._assignments({topic for topic, _ in partitions}, all_partitions=True)
+        for tp in map(TopicPartition._make, partitions):
+            if tp not in assignments:
+                raise UnknownPartition(f"topic {tp.topic} has no partition {tp.partition}")
+        return {tp: assignments[tp] for tp in map(TopicPartition._make, partitions)}
 
     async def _check_disk_space(
         self, current: Mapping[TopicPartition, r.Assignment], changes: list[_PartitionStatus]
@@ -233,52 +362,18 @@ class ReassignmentAdmin:
                 free_bytes[broker] = room - incoming_bytes[broker]
         return free_bytes
 
-    async def cancel(
-        self, partitions: Iterable[TopicPartition] | None, timeout_ms: int, validate_only: bool
-    ) -> list[TopicPartition]:
-        current = await self._assignments() if partitions is None else await self._assignments_of(list(partitions))
-        entries = [r.ReplicaTarget(assignment.topic_id, assignment.partition) for assignment in current.values()]
-        changed = await self._alter(entries, None, timeout_ms, validate_only)
-        return [tp for tp, cancelled in zip(current, changed, strict=True) if cancelled]
-
-    async def _alter(
+    async def _alter_reassignments(
         self, entries: list[r.ReplicaTarget], throttle: int | None, timeout_ms: int, validate_only: bool
     ) -> list[bool]:
         if len(entries) > _ITEMS_PER_REQUEST and not validate_only:
             # Several requests are needed, so validate all entries before the first request changes anything.
-            await self._alter(entries, throttle, timeout_ms, True)
+            await self._alter_reassignments(entries, throttle, timeout_ms, True)
         changed = []
         for chunk in _chunks(entries):
             request = r.AlterReassignmentsRequest(chunk, throttle, timeout_ms, validate_only)
             response = await self._executor.write(apis.ALTER_REASSIGNMENTS, request, timeout_ms)
             changed += response.changed
         return changed
-
-    async def spread_coordinators(self, timeout_ms: int, validate_only: bool) -> int:
-        # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
-        request = r.SpreadCoordinatorsRequest(
-            raise_feature_level=True, timeout_ms=timeout_ms, validate_only=validate_only
-        )
-        return (await self._executor.write(apis.SPREAD_COORDINATORS, request, timeout_ms)).moved
-
-    async def running(self, topics: Iterable[str] | None) -> list[Reassignment]:
-        return await self._with_progress(list((await self._assignments(topics)).values()))
-
-    async def wait(self, partitions: Iterable[TopicPartition] | None, timeout: float | None) -> None:
-        selected = None if partitions is None else set(partitions)
-        try:
-            async with asyncio.timeout(timeout):
-                while True:
-                    try:
-                        if not any(selected is None or tp in selected for tp in await self._assignments()):
-                            return
-                    except FlyqError as error:
-                        if not error.retriable:
-                            raise
-                    await asyncio.sleep(_POLL_SECONDS)
-        except TimeoutError:
-            message = f"the reassignments did not end within {timeout} s; they continue"
-            raise RequestTimedOut(self._executor.cluster.explain(message)) from None
 
     async def _with_progress(self, assignments: list[r.Assignment]) -> list[Reassignment]:
         return [_progress(status) for status in await self._fetch_statuses(assignments)]
@@ -288,9 +383,9 @@ class ReassignmentAdmin:
         states = {}
         for topics in _chunks(sorted({assignment.topic for assignment in assignments})):
             with suppress(UnknownTopic):  # a topic may have been deleted since it was listed
-                described = await self._cluster.describe_partitions(topics, unhealthy_only=False)
+                described = await self.describe_partitions(topics)
                 states.update({key: s for s in described if (key := (s.topic_id, s.partition)) in selected})
-        logs = await self._cluster.leader_logs(states.values())
+        logs = await self._leader_logs(states.values())
         return [_PartitionStatus(a, states.get(key := (a.topic_id, a.partition)), logs.get(key)) for a in assignments]
 
 

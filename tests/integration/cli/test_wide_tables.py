@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from flyq import sync
-from flyq.client.admin.cluster import ClusterAdmin
 from flyq.client.admin.executor import RequestExecutor
+from flyq.client.admin.partitions import PartitionAdmin
 from flyq.client.cluster.cluster import Cluster
 from flyq.model.ids import TopicPartition
 from flyq.protocol import apis
@@ -121,8 +121,8 @@ def test_requests_do_not_grow_with_topics_or_groups(flyq: Flyq, address: str, mo
 
 
 def test_a_size_without_its_leader_is_unknown(flyq: Flyq, topic: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    leader_logs = ClusterAdmin.leader_logs
-    monkeypatch.setattr(ClusterAdmin, "leader_logs", lambda self, states: leader_logs(self, list(states)[1:]))
+    leader_logs = PartitionAdmin._leader_logs
+    monkeypatch.setattr(PartitionAdmin, "_leader_logs", lambda self, states: leader_logs(self, list(states)[1:]))
     [described] = document(flyq, "topics", "describe", topic, "--wide")["topics"]
     assert (described["size_bytes"], [part["size_bytes"] for part in described["partitions"]]) == (None, [None, 0, 0])
     listed = flyq("admin", "topics", "list", topic, "--wide")

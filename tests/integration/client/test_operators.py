@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import flyq
-from flyq.client.admin.groups import split_resets
+from flyq.client.admin.group_requests import split_resets
 from flyq.client.api import Client
 from flyq.client.consumer.lag import OffsetLag, measure_lag
 from flyq.model import errors as e
@@ -152,13 +152,12 @@ async def test_inspecting_brokers_while_one_is_down(pair: tuple[FakeBroker, Fake
     async with flyq.connect(first.address, request_timeout_ms=300) as client:
         await client._require_open_cluster().connection(1)
         await second.stop()
-        view = client.admin._cluster
-        health = await view.health()
+        health = await client.admin._health()
         assert health[1] == []
         assert isinstance(health[2], e.BrokerUnreachable)
         states = await client.admin.describe_partitions(["t"])
-        logs = await view.leader_logs(states)
+        logs = await client.admin._leader_logs(states)
         assert (first.topics["t"].topic_id, 0) in logs
         first.requests.clear()
-        assert await view.leader_logs(states, unresponsive_brokers=frozenset((1, 2))) == {}
+        assert await client.admin._leader_logs(states, unresponsive_brokers=frozenset((1, 2))) == {}
         assert first.seen(apis.DESCRIBE_LOGS) == []

@@ -97,8 +97,8 @@ def test_tracebacks_show_the_caller_and_the_origin(client: sync.Client) -> None:
         client.admin.alter_configs("nowhere", {"retention.ms": "7d"})
     text = "".join(traceback.format_exception(caught.value))
     assert "test_tracebacks_show_the_caller_and_the_origin" in text
-    assert "flyq/client/admin/admin.py" in text
-    assert text.index("test_tracebacks") < text.index("flyq/client/admin/admin.py")
+    assert "flyq/client/admin/topics.py" in text
+    assert text.index("test_tracebacks") < text.index("flyq/client/admin/topics.py")
 
 
 def test_an_unreferenced_client_is_closed(address: str) -> None:

@@ -21,8 +21,8 @@ from flyq.model.tiered_config import REMOTE_STORAGE, requested_tiering
 from flyq.model.topic_config import RESTORE_INCOMPLETE, SHARE_DELAY_MS
 
 if TYPE_CHECKING:
-    from flyq.client.admin.admin import TopicOutcome
     from flyq.client.admin.client import AdminClient
+    from flyq.client.admin.topics import TopicOutcome
     from flyq.client.options import TopicChange, TopicConfigs
     from flyq.model.messages.core import ConfigValue
 

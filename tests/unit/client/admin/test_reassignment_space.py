@@ -13,11 +13,11 @@ from flyq.model.messages.core import LogInfo
 MOVING, IDLE = TopicPartition("t", 0), TopicPartition("t", 1)
 
 
-class Cluster:
+class Admin(ReassignmentAdmin):
     """Two partitions of 400 bytes on broker 1. The first is moving to broker 2."""
 
     def __init__(self, free):
-        self.free = free
+        self.free, self._executor = free, self
 
     async def read(self, api, request):
         both = [r.Assignment("t", 7, 0, [1], [2], [1]), r.Assignment("t", 7, 1, [1], [1], [1])]
@@ -29,16 +29,15 @@ class Cluster:
     async def ask_brokers(self, call, brokers):
         return {broker: SimpleNamespace(disk_total=1000, disk_free=self.free) for broker in brokers}
 
-    async def describe_partitions(self, topics, unhealthy_only):
+    async def describe_partitions(self, topics):
         return [SimpleNamespace(topic_id=7, partition=n, isr=[1], followers=[], problems=[]) for n in (0, 1)]
 
-    async def leader_logs(self, states):
+    async def _leader_logs(self, states):
         return {(7, n): LogInfo(7, n, size=400, log_start_offset=0, log_end_offset=10) for n in (0, 1)}
 
 
 async def move(tp, free):
-    cluster = Cluster(free)
-    return [one.target for one in await ReassignmentAdmin(cluster, cluster).reassign({tp: [2]}, 0, 1000, True)]
+    return [one.target for one in await Admin(free).reassign_partitions({tp: [2]}, throttle=0, validate_only=True)]
 
 
 async def test_moves_in_progress_count():

@@ -3,13 +3,14 @@
 import asyncio
 from contextlib import suppress
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from flyq.client.admin import remote_store
 from flyq.client.cluster.metadata import PartitionView
 from flyq.model.errors import NotAvailable, NotLeader
+from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.messages.remote import DAMAGED, MISSING, RemoteFault, VerifyRemoteLogResponse
 
 
@@ -36,8 +37,11 @@ class FakeCluster:
         return await attempt()
 
     async def verify(self, partitions, contents=False):
-        states = [SimpleNamespace(topic="t", topic_id=1, partition=number) for number in range(partitions)]
-        return await remote_store.verify_remote_store(self, states, contents, lambda *done: self.progress.append(done))
+        states = [Mock(PartitionDescription, topic="t", topic_id=1, partition=number) for number in range(partitions)]
+        admin = remote_store.RemoteStoreAdmin(self)
+        return await admin.verify_remote_store(
+            states, contents=contents, on_progress=lambda *done: self.progress.append(done)
+        )
 
 
 def responding(*responses):
