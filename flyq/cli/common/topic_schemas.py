@@ -15,6 +15,7 @@ from flyq.client.decoder_outages import NO_REGISTRY
 from flyq.client.schemas.registry import registry_of
 from flyq.client.serialization import schemas_of
 from flyq.model.errors import InvalidSchema, NotRegistered, RegistryUnavailable
+from flyq.model.messages.registry import DescribeSchemasRequest, Query
 from flyq.registry.copies import fingerprint, json_payload
 from flyq.registry.records import Version
 from flyq.registry.writing import Schema, Subject
@@ -53,9 +54,9 @@ class TopicSchemas:
         return Subject.of(name, (version for version in versions if version.subject == name))
 
     async def _versions(self, prefix: str) -> list[Version]:
-        params = {"subjectPrefix": prefix, "deleted": "true", "mayLag": "true"}
+        query = DescribeSchemasRequest(Query.SCHEMAS, prefix=prefix, deleted=True, may_lag=True)
         try:
-            found = await registry_of(self._cluster).request("GET", "/schemas", params=params)
+            found = await registry_of(self._cluster).request(query)
         except RegistryUnavailable as error:
             if NO_REGISTRY in error.details:
                 return []

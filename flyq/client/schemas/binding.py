@@ -7,17 +7,15 @@ from collections.abc import Callable
 from copy import deepcopy
 from typing import Any
 
-import msgspec
-
 from flyq.client.deferred import Deferred
-from flyq.client.schemas.cache import MAX_CACHED, SchemaCache, parse_response
-from flyq.client.schemas.registry import Registry, subject_path
+from flyq.client.schemas.cache import MAX_CACHED, SchemaCache
+from flyq.client.schemas.registry import Registration, Registry
 from flyq.client.schemas.topic_types import registered_types
 from flyq.codecs import SchemaCodec
 from flyq.model.errors import FlyqError, NotRegistered, RegistryRefused, RegistryUnavailable, SchemaMismatch, UsageError
 from flyq.schema import framing
 from flyq.schema.codec import OwnSchema
-from flyq.schema.definition import Definition, SchemaType
+from flyq.schema.definition import Definition, Reference, SchemaType
 from flyq.schema.derive import all_imports, descriptor_text, own_imports
 from flyq.schema.framing import PREFIX_SIZE
 from flyq.schema.model_classes import has_name
@@ -26,11 +24,6 @@ from flyq.schema.record_types import Names, is_readable
 from flyq.schema.unions import other_type
 
 Access = Callable[[], SchemaCache] | None
-
-
-class _Registration(msgspec.Struct):
-    id: int
-    version: int = 0
 
 
 def _cache_finder(codec: SchemaCodec[Any], access: Access) -> Callable[[], SchemaCache]:
@@ -151,9 +144,9 @@ class SchemaWriter:
     async def _find_id(self, registry: Registry, subject: str, own: OwnSchema) -> int:
         versions: dict[str, int] = {}
 
-        def references(file: Any) -> list[dict[str, Any]]:
+        def references(file: Any) -> list[Reference]:
             names = [] if file is None else [each.name for each in own_imports(file)]
-            return [{"name": name, "subject": name, "version": versions[name]} for name in names]
+            return [Reference(name, name, versions[name]) for name in names]
 
         for file in [] if own.file is None else all_imports(own.file):  # under their paths, as Confluent does
             imported = Definition(SchemaType.PROTOBUF, descriptor_text(file))
@@ -165,30 +158,24 @@ class SchemaWriter:
         registry: Registry,
         subject: str,
         definition: Definition,
-        references: list[dict[str, Any]],
+        references: list[Reference],
         is_nested: bool = False,
-    ) -> _Registration:
+    ) -> Registration:
         """Look the schema up first, which needs no permission to register, and also gives its version."""
-        path, body = subject_path(subject), {"schema": definition.text, "references": references}
-        if definition.type is not SchemaType.AVRO:
-            body["schemaType"] = definition.type.value
-        # A nested message needs a version that numbers messages as its class does.
-        params = {"exact" if is_nested else "topLevel": "true"} if definition.type is SchemaType.PROTOBUF else None
         try:
             try:
-                response = await registry.request("POST", path, body, params)
+                found = await registry.look_up(subject, definition, references, is_nested=is_nested)
             except NotRegistered:
                 if not self._codec._register:
                     raise
-                await registry.request("POST", f"{path}/versions", body)
-                response = await registry.request("POST", path, body, params)
+                await registry.register(subject, definition, references)
+                found = await registry.look_up(subject, definition, references, is_nested=is_nested)
         except FlyqError as error:
             action = "registered" if self._codec._register else "found"
             message = f"the codec's schema cannot be {action} under subject {subject}: {error.message}"
             if isinstance(error, RegistryRefused) and isinstance(self._own, OwnSchema):
                 message = "; ".join((message, *self._own.notes))
             raise type(error)(message, error.details) from None
-        found = parse_response(response, _Registration)
         if not 0 < found.id <= framing.MAX_SCHEMA_ID:
             raise RegistryUnavailable(f"the registry's response has the id {found.id}, which no record can hold")
         return found

@@ -13,12 +13,10 @@ from os import getpid
 from typing import Any, NamedTuple, TypeVar
 from uuid import UUID
 
-import msgspec
-
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.decoder_outages import SchemaUnavailable
 from flyq.client.events import log
-from flyq.client.schemas.registry import Registry, registry_of, subject_path
+from flyq.client.schemas.registry import Registered, Registry, registry_of
 from flyq.host.clock import boot_time
 from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.host.concurrency.threads import ModuleLock, new_event_loop
@@ -47,16 +45,6 @@ _MIN_POLL_SECONDS, _MAX_POLL_SECONDS = 0.005, 0.5
 _WARNING_SECONDS = 10.0
 
 _lock = ModuleLock()
-
-
-class Registered(msgspec.Struct, rename={"type": "schemaType"}):
-    """A response with a schema."""
-
-    schema: str
-    type: SchemaType = SchemaType.AVRO
-    references: list[Reference] | None = None
-    id: int = 0
-    subject: str = ""
 
 
 class Schema(NamedTuple):
@@ -142,20 +130,16 @@ class SchemaCache:
         return await self._definition(await self._registered(prefix, retry=True), retry=True)
 
     async def _registered(self, prefix: bytes, *, retry: bool) -> Registered:
-        if len(prefix) == PREFIX_SIZE:
-            path = f"/schemas/ids/{int.from_bytes(prefix)}"
-        else:
-            path = f"/schemas/guids/{UUID(bytes=prefix[1:])}"
-        return parse_response(await self.registry.request("GET", path, retry=retry), Registered)
+        name = int.from_bytes(prefix) if len(prefix) == PREFIX_SIZE else UUID(bytes=prefix[1:])
+        return await self.registry.schema(name, retry=retry)
 
     async def latest(self, subject: str) -> tuple[int, Schema]:
         """Return the id and schema of a subject's latest version. Raises the errors of `Registry.request`."""
         try:
-            response = await self.registry.request("GET", f"{subject_path(subject)}/versions/latest")
+            found = await self.registry.version(subject)
         except NotRegistered as error:
             advice = f"register one with: flyq admin schemas register {subject} FILE"
             raise NotRegistered(f"subject {subject} has no schema; {advice}", error.details) from None
-        found = parse_response(response, Registered)
         if found.id <= 0:
             raise RegistryUnavailable(f"the registry's response for subject {subject} has no id")
         return found.id, Schema(found.type, await in_own_thread(load, await self._definition(found, retry=True)))
@@ -168,9 +152,10 @@ class SchemaCache:
             for reference in importer.references or ():
                 if reference not in seen and len(seen) <= MAX_SCHEMA_IMPORTS:
                     seen.add(reference)
-                    path = f"{subject_path(reference.subject)}/versions/{reference.version}"
-                    response = await self.registry.request("GET", path, params={"deleted": "true"}, retry=retry)
-                    await add(imported := parse_response(response, Registered))
+                    imported = await self.registry.version(
+                        reference.subject, reference.version, deleted=True, retry=retry
+                    )
+                    await add(imported)
                     imports.setdefault(reference.name, imported.schema)
 
         try:
@@ -186,13 +171,6 @@ def cache_of(cluster: Cluster) -> SchemaCache:
         cluster.schemas = SchemaCache(registry_of(cluster))
     cache: SchemaCache = cluster.schemas
     return cache
-
-
-def parse_response(response: Any, kind: type[T]) -> T:
-    try:
-        return msgspec.convert(response, kind)
-    except msgspec.ValidationError as error:
-        raise RegistryUnavailable(f"the registry's response is malformed: {error}") from None
 
 
 def in_own_loop(work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:

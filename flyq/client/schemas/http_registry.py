@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Mapping
 from ssl import SSLContext
 from typing import Any
-from urllib.parse import unquote, urlencode, urlsplit
+from urllib.parse import quote, unquote, urlencode, urlsplit
 
 import aiohttp
 import msgspec
 from yarl import URL
 
 from flyq.client.decoder_outages import NO_REGISTRY
-from flyq.client.schemas.registry import MAX_SERVERS_PER_TIMEOUT, Registry, unavailable
+from flyq.client.schemas.registry import MAX_SERVERS_PER_TIMEOUT, Registry, Request, unavailable
 from flyq.model.errors import (
     AuthenticationFailed,
     FlyqError,
@@ -25,6 +24,7 @@ from flyq.model.errors import (
     RegistryUnavailable,
     UsageError,
 )
+from flyq.model.messages.registry import LATEST, DescribeSchemasRequest, Query, RegisterSchemaRequest
 from flyq.net.https_requests import describe_failure, proxy_for
 
 _CONTENT_TYPE = "application/vnd.schemaregistry.v1+json"
@@ -43,8 +43,8 @@ class HttpRegistry(Registry):
         self._authorizations = dict(_split_url(url.strip()) for url in urls.split(","))
         self._last_used = ""
 
-    async def _ask_each(self, method: str, path: str, body: Any, params: Mapping[str, str]) -> Any:
-        target = f"{path}?{urlencode(params)}" if params else path
+    async def _ask_each(self, request: Request, body: Any) -> Any:
+        method, target = "GET" if body is None else "POST", _path(request) + _query_string(request)
         seconds = self.timeout / min(len(self._authorizations), MAX_SERVERS_PER_TIMEOUT)
         failures: dict[str, FlyqError] = {}
         for url in sorted(self._authorizations, key=lambda url: url != self._last_used):
@@ -56,6 +56,33 @@ class HttpRegistry(Registry):
                 self._last_used = url
                 return result
         raise unavailable(failures)
+
+
+def _path(request: Request) -> str:
+    """Return the route of a request that a method of `Registry` makes. Commands use only their brokers' registry."""
+    subject = f"/subjects/{quote(request.subject or '', safe='')}"
+    match request:
+        case RegisterSchemaRequest():
+            return f"{subject}/versions"
+        case DescribeSchemasRequest(query=Query.LOOKUP):
+            return subject
+        case DescribeSchemasRequest(query=Query.VERSION):
+            return f"{subject}/versions/{'latest' if request.version == LATEST else request.version}"
+        case DescribeSchemasRequest(query=Query.SCHEMA):
+            return f"/schemas/guids/{request.guid}" if request.guid else f"/schemas/ids/{request.schema_id}"
+        case DescribeSchemasRequest(query=Query.SCHEMAS | Query.SUBJECTS):
+            return f"/{request.query}"
+    raise UsageError(f"a registry at a URL has no route for {request}")
+
+
+def _query_string(request: Request) -> str:
+    if not isinstance(request, DescribeSchemasRequest):
+        return ""
+    flags = {"deleted": request.deleted, "exact": request.exact, "topLevel": request.top_level}
+    params = {name: "true" for name, is_set in flags.items() if is_set}
+    if request.prefix:
+        params["subjectPrefix"] = request.prefix
+    return f"?{urlencode(params)}" if params else ""
 
 
 def _split_url(url: str) -> tuple[str, str]:

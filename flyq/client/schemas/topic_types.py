@@ -2,27 +2,29 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Awaitable
+from typing import TypeVar
 
 from flyq.client.decoder_outages import NO_REGISTRY
-from flyq.client.schemas.cache import Registered, parse_response
 from flyq.client.schemas.registry import Registry
 from flyq.model.errors import NotAuthorized, NotRegistered, RegistryRefused, RegistryUnavailable
 from flyq.schema.record_types import Names, type_names, types_of_subjects
 
+T = TypeVar("T")
+
 
 async def registered_types(registry: Registry, subject: str, topic: str, model: type) -> list[Names]:
     """Return the types of the topic's subject or, without that, those after which subjects are named."""
-    listed = parse_response(await _list(registry, "/schemas", {"subjectPrefix": subject}), list[Registered])
+    listed = await _list(registry.versions(subject, retry=False))
     if versions := [each for each in listed if each.subject == subject]:
         return [type_names(each.type, each.schema) for each in versions]
-    return types_of_subjects(parse_response(await _list(registry, "/subjects", {}), list[str]), topic, model)
+    return types_of_subjects(await _list(registry.subjects(retry=False)), topic, model)
 
 
-async def _list(registry: Registry, path: str, params: dict[str, str]) -> Any:
+async def _list(request: Awaitable[list[T]]) -> list[T]:
     """A registry that serves the record's schema may lack this route, or keep it from the client."""
     try:
-        return await registry.request("GET", path, params=params, retry=False)
+        return await request
     except (NotAuthorized, NotRegistered, RegistryRefused):
         return []
     except RegistryUnavailable as error:

@@ -7,7 +7,7 @@ import msgspec
 
 from flyq.cli.admin.schemas.command import _parse_reference
 from flyq.cli.admin.schemas.source import parse_level, parse_type
-from flyq.client.schemas.cache import Registered, parse_response
+from flyq.client.schemas.registry import Registered, parse_response
 from flyq.model.errors import FlyqError
 from flyq.records.builder import encode_batch
 from flyq.registry.jobs import Action, Item

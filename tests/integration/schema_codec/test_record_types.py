@@ -4,6 +4,8 @@ import pydantic
 import pytest
 
 from flyq import codecs, errors
+from flyq.cli.admin.schemas.subjects import Subjects
+from flyq.schema.definition import Compatibility
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +26,7 @@ async def count(client, topic, codec):
 
 
 async def allow_any_change(client, topic):
-    await client._access().registry.request("PUT", f"/config/{topic}-value", {"compatibility": "NONE"})
+    await Subjects(client).set_level(f"{topic}-value", Compatibility.NONE)
 
 
 @pytest.mark.parametrize("form", ["avro", "json"])
