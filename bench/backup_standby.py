@@ -23,11 +23,11 @@ from bench.delay_proxy import delay_proxy
 from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.options import Options
 from bench.process import MEASURED_COMMAND
+from flyq.backup.directory import MANIFEST
+from flyq.backup.location import open_storage
+from flyq.backup.manifest import DataFile, Manifest, PartitionBackup, data_file_name, encode_manifest
+from flyq.backup.storage import request_each
 from flyq.client.api import connect
-from flyq.client.backup.directory import MANIFEST
-from flyq.client.backup.location import open_storage
-from flyq.client.backup.manifest import DataFile, Manifest, PartitionBackup, data_file_name, encode_manifest
-from flyq.client.backup.storage import request_each
 from flyq.host.ports import reserved_ports
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB

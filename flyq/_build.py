@@ -38,7 +38,7 @@ def _accelerator_problem() -> str | None:
 ACCELERATOR_PROBLEM = _accelerator_problem()
 
 _INTEGRATIONS = frozenset((
-    "flyq.cli.outbox", "flyq.client.backup.object_storage", "flyq.client.tracing.spans",
+    "flyq.cli.outbox", "flyq.backup.object_storage", "flyq.client.tracing.spans",
     "flyq.host.concurrency.green_loop", "flyq.outbox", "flyq.tasks", "flyq.testing.container",
     "flyq.worker.django_support",
 ))  # fmt: skip

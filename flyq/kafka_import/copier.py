@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from itertools import zip_longest
 
-from flyq.client.backup.remote import CONCURRENCY, for_each
+from flyq.client.bulk.concurrency import CONCURRENCY, for_each
 from flyq.host.allocator import release_freed_memory
 from flyq.host.clock import Clock
 from flyq.kafka.errors import Code

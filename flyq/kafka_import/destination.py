@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from flyq.backup.restoring.execution import pages, raise_first_error
+from flyq.backup.restoring.schemas import read_cluster
+from flyq.backup.restoring.survey import closed_log_bounds
 from flyq.client.api import Client
-from flyq.client.backup.remote import Remote
-from flyq.client.backup.restoring.execution import pages, raise_first_error
-from flyq.client.backup.restoring.schemas import read_cluster
-from flyq.client.backup.restoring.survey import closed_log_bounds
+from flyq.client.bulk.remote import Remote
 from flyq.kafka_import.batches import Chunk
 from flyq.kafka_import.offsets import GroupPlan
 from flyq.kafka_import.plan import Action, PartitionCopy, TopicCopy

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.client.backup.remote import for_each
+from flyq.client.bulk.concurrency import for_each
 from flyq.kafka_import.destination import Destination
 from flyq.kafka_import.lost_plan import LIMITS, GroupStart, list_missing, plan_starts, plan_writes, seen_groups
 from flyq.kafka_import.offsets import GroupPlan

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from flyq.client.backup.disk_space import space_warnings
-from flyq.client.backup.remote import for_each
+from flyq.client.bulk.concurrency import for_each
+from flyq.client.bulk.disk_space import space_warnings
 from flyq.host.clock import Clock
 from flyq.kafka.codec import NO_UUID
 from flyq.kafka_import.broker_settings import read_broker_settings

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from flyq.client.backup.restoring.schemas import ids_in
+from flyq.backup.restoring.schemas import ids_in
 from flyq.kafka_import.batches import Translation
 from flyq.kafka_import.source.cluster import Source
 from flyq.kafka_import.source.logs import describe_logs, fetch

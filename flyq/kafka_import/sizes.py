@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from flyq.client.backup.disk_space import Addition
+from flyq.client.bulk.disk_space import Addition
 from flyq.kafka.tables.cluster import DescribeLogDirsRequest
 from flyq.kafka_import.plan import Action, PartitionCopy
 from flyq.kafka_import.source import apis

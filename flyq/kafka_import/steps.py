@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 
-from flyq.client.backup.remote import for_each
+from flyq.client.bulk.concurrency import for_each
 from flyq.kafka_import.destination import Destination
 from flyq.kafka_import.offsets import GroupPlan
 from flyq.kafka_import.plan import TopicCopy

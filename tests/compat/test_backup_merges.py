@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import flyq
-from flyq.client.backup.directory import BackupDirectory
+from flyq.backup.directory import BackupDirectory
 from tests.compat.deployment import deploy, replace
 from tests.compat.versions import CURRENT, KAFKA_RELEASES, OAUTH_RELEASES, Version
 from tests.support.backup.backups import broker, contents, produce

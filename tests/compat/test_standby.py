@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from flyq import Client
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.metadata.image.group_configs import SESSION_MS
 from tests.compat.deployment import deploy, replace
 from tests.compat.versions import CURRENT, STANDBY_RELEASES, Version, on_releases

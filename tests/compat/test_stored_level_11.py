@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import flyq
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.remote import Remote
+from flyq.backup.directory import BackupDirectory
+from flyq.client.bulk.remote import Remote
 from flyq.model.feature_levels import BASE_LEVEL
 from tests.compat.checks import feature_level
 from tests.compat.deployment import deploy, start

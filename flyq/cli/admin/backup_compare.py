@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from flyq.backup.catalog import default_backup
+from flyq.backup.operations import opened
 from flyq.cli.common.options import format_option, target_options
 from flyq.cli.common.output import JSON, Column, emit_json, emit_table, note
 from flyq.cli.state.backup_comparison import BackupComparison, Difference
-from flyq.client.backup.catalog import default_backup
-from flyq.client.backup.operations import opened
 from flyq.program.exit_codes import EXIT_CODES, FAILED, OK
 from flyq.program.runtime import Target
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from flyq.cli.common.latest_batches import batches_before, end_offsets
-from flyq.client.backup.remote import for_each
+from flyq.client.bulk.concurrency import for_each
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB, MIB

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 import msgspec
 
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.manifest import Manifest, PartitionBackup
-from flyq.client.backup.remote import Remote, for_each
+from flyq.backup.directory import BackupDirectory
+from flyq.backup.manifest import Manifest, PartitionBackup
+from flyq.client.bulk.concurrency import for_each
+from flyq.client.bulk.remote import Remote
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.backup import ClusterMetadata, ExportedOffset, ExportedTopic, ExportRecordsRequest
 from flyq.model.names import group_text

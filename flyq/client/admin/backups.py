@@ -6,10 +6,10 @@ import os
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 
+from flyq.backup.info import BackupInfo
 from flyq.client.admin.base import BaseAdmin
 from flyq.client.admin.topics import config_strings
 from flyq.client.arguments import checked_methods, to_ms, topic_names
-from flyq.client.backup.info import BackupInfo
 from flyq.client.options import TopicConfigs
 
 
@@ -50,7 +50,7 @@ class BackupAdmin(BaseAdmin):
             DataFolderLocked: Another command is using the directory, or a concurrent backup finished first.
             StorageFailed: The location cannot be read or written.
         """
-        from flyq.client.backup import operations
+        from flyq.backup import operations
 
         return await operations.create(
             self._cluster,
@@ -71,7 +71,7 @@ class BackupAdmin(BaseAdmin):
         Raises:
             CorruptState: The location holds no backup, or a manifest is damaged.
         """
-        from flyq.client.backup import operations
+        from flyq.backup import operations
 
         return await operations.list_backups(os.fspath(location))
 
@@ -89,7 +89,7 @@ class BackupAdmin(BaseAdmin):
             CorruptState: A file is damaged or missing.
             UsageError: There is no backup with this ID.
         """
-        from flyq.client.backup import operations
+        from flyq.backup import operations
 
         return await operations.verify(os.fspath(location), backup_id)
 
@@ -158,9 +158,9 @@ class BackupAdmin(BaseAdmin):
                 never had a record is replaced anyway.
             GroupHasMembers: A group whose offsets would be restored has members, unless they wait at a standby.
         """
-        from flyq.client.backup import operations
-        from flyq.client.backup.from_store.manifest import StoreOptions
-        from flyq.client.backup.restoring.plan import RestoreOptions
+        from flyq.backup import operations
+        from flyq.backup.from_store.manifest import StoreOptions
+        from flyq.backup.restoring.plan import RestoreOptions
 
         options = RestoreOptions(
             topics=None if topics is None else list(topic_names([topics])),

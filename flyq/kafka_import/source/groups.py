@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from flyq.client.backup.remote import for_each
+from flyq.client.bulk.concurrency import for_each
 from flyq.kafka.errors import Code
 from flyq.kafka.tables.group_admin import ListedGroup, ListGroupsRequest
 from flyq.kafka.tables.group_offsets import OffsetFetchRequest

@@ -5,10 +5,10 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
+from flyq.backup.location import storage_url
+from flyq.backup.manifest import decode_manifest
+from flyq.backup.restoring.plan import RestoreOptions, RestorePlan
 from flyq.cli.common.options import option_duration_ms
-from flyq.client.backup.location import storage_url
-from flyq.client.backup.manifest import decode_manifest
-from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
 from flyq.model.messages.backup import ClusterMetadata
 from tests.fuzz.target import Target
 

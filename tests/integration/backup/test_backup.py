@@ -13,12 +13,13 @@ from pathlib import Path
 import pytest
 
 from flyq import errors
+from flyq.backup import storage
+from flyq.backup.creating import partition_copy
+from flyq.backup.directory import BackupDirectory
+from flyq.backup.manifest import encode_manifest
 from flyq.client.api import connect
-from flyq.client.backup import storage
-from flyq.client.backup.creating import partition_copy
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.manifest import encode_manifest
-from flyq.client.backup.remote import CONCURRENCY, Remote
+from flyq.client.bulk.concurrency import CONCURRENCY
+from flyq.client.bulk.remote import Remote
 from flyq.host import private_directory
 from flyq.model.messages.backup import RestoreRecordsRequest, RestoreRecordsResponse
 from flyq.model.security import Acl, Operation, ResourceKind

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from flyq.backup.creating.partition_copy import PartitionCopy
+from flyq.backup.operations import opened
 from flyq.cli.state.backup_comparison import BackupComparison
-from flyq.client.backup.creating.partition_copy import PartitionCopy
-from flyq.client.backup.operations import opened
 from tests.support.backup.backups import admin_command, broker, produce
 from tests.support.transactions.raw_transactions import transaction_writer
 

@@ -9,12 +9,12 @@ import pytest
 from flyq import errors
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.backup.creating.create import BackupRun
+from flyq.backup.directory import BackupDirectory
+from flyq.backup.manifest import encode_manifest
+from flyq.backup.retention import Retention
 from flyq.client.api import connect
-from flyq.client.backup.creating.create import BackupRun
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.manifest import encode_manifest
-from flyq.client.backup.remote import Remote
-from flyq.client.backup.retention import Retention
+from flyq.client.bulk.remote import Remote
 from flyq.host.os_filesystem import OsFileSystem
 from tests.support.backup.backups import contents, produce
 from tests.support.storage.running_copy import copy_running

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.model.messages.backup import RestoreRevocationsRequest
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis

@@ -10,10 +10,10 @@ import aiohttp
 import pytest
 
 from flyq import errors
+from flyq.backup.manifest import decode_manifest, encode_manifest
+from flyq.backup.restoring.execution import RestoreRun
 from flyq.cli.root import run
-from flyq.client.backup.manifest import decode_manifest, encode_manifest
-from flyq.client.backup.remote import Remote
-from flyq.client.backup.restoring.execution import RestoreRun
+from flyq.client.bulk.remote import Remote
 from tests.support.backup.backups import ORDERS, admin_command, broker, contents, produce
 
 pytestmark = pytest.mark.slow

@@ -14,12 +14,11 @@ import pytest
 from aiohttp import web
 from obstore.store import MemoryStore
 
-from flyq import errors
-from flyq.client import backup
-from flyq.client.backup import object_storage
-from flyq.client.backup.creating import checkpoint, partition_copy
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.manifest import encode_manifest
+from flyq import backup, errors
+from flyq.backup import object_storage
+from flyq.backup.creating import checkpoint, partition_copy
+from flyq.backup.directory import BackupDirectory
+from flyq.backup.manifest import encode_manifest
 from flyq.records.message import StoredRecord
 from tests.support.backup.backups import COMPACTED, ORDERS, admin_command, back_up, broker, compact, contents, produce
 from tests.support.backup.object_stores import cloud_environment, http_server
@@ -128,7 +127,7 @@ async def test_a_directory_of_the_release_keeps_its_earlier_manifest(client, tmp
 async def test_a_run_that_is_overtaken_while_copying_fails(client, url, monkeypatch):
     await client.admin.create_backup(url)
     await produce(client, "cdef")
-    monkeypatch.setattr("flyq.client.backup.creating.partition_copy.CHUNK_BYTES", 1)
+    monkeypatch.setattr("flyq.backup.creating.partition_copy.CHUNK_BYTES", 1)
     with pytest.raises(errors.DataFolderLocked, match="finished first"):
         await back_up(client, url, lambda: client.admin.create_backup(url, keep=1, full=True))
     assert len(data_files(url)) == 1
@@ -192,7 +191,7 @@ async def test_an_option_that_overrides_the_stored_retention_is_named(client, tm
 async def test_no_backup_is_removed_during_a_restore(client, url, monkeypatch):
     await client.admin.create_backup(url)
     await client.admin.delete_topics(["orders"])
-    monkeypatch.setattr("flyq.client.backup.restoring.execution.RestoreRun._restore_partition", lambda *_: fail())
+    monkeypatch.setattr("flyq.backup.restoring.execution.RestoreRun._restore_partition", lambda *_: fail())
     with pytest.raises(errors.StorageFull):
         await client.admin.restore_backup(url)
     assert not (await client.admin.create_backup(url, keep=1)).removed

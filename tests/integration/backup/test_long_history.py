@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from flyq import errors
-from flyq.client.backup.creating import partition_copy
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.remote import Remote
+from flyq.backup.creating import partition_copy
+from flyq.backup.directory import BackupDirectory
+from flyq.client.bulk.remote import Remote
 from tests.support.backup.backups import admin_command, broker, contents, produce
 from tests.support.backup.memory_s3 import MemoryS3
 from tests.support.backup.object_stores import BUCKET, cloud_environment, http_server
@@ -78,7 +78,7 @@ async def test_a_file_that_is_damaged_during_a_backup_is_found(primary, store, m
             store.put(key, DAMAGE[damage](data))
         return await original(*arguments)
 
-    monkeypatch.setattr("flyq.client.backup.directory._MIN_RANGE_NAMES", 1)
+    monkeypatch.setattr("flyq.backup.directory._MIN_RANGE_NAMES", 1)
     earlier, key = await add_backups(primary, 3), (await data_keys())[1]
     monkeypatch.setattr(Remote, "call_leader", damage_first)
     [warning] = (await primary.admin.create_backup(URL)).warnings

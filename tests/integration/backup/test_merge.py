@@ -13,14 +13,14 @@ import pytest
 from obstore.store import MemoryStore
 
 from flyq import errors
-from flyq.client.backup import object_storage, storage
-from flyq.client.backup.catalog import list_backups
-from flyq.client.backup.creating import merge_plan
-from flyq.client.backup.creating.merge import FileMerge
-from flyq.client.backup.creating.partition_copy import PartitionCopy
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.object_storage import ObjectStorage
-from flyq.client.backup.restoring.execution import RestoreRun
+from flyq.backup import object_storage, storage
+from flyq.backup.catalog import list_backups
+from flyq.backup.creating import merge_plan
+from flyq.backup.creating.merge import FileMerge
+from flyq.backup.creating.partition_copy import PartitionCopy
+from flyq.backup.directory import BackupDirectory
+from flyq.backup.object_storage import ObjectStorage
+from flyq.backup.restoring.execution import RestoreRun
 from flyq.host import private_directory
 from tests.support.backup.backups import COMPACTED, ORDERS, back_up, broker, compact, contents, produce, restore
 
@@ -229,7 +229,7 @@ async def test_a_run_whose_files_another_run_has_removed_copies_nothing_again(cl
     async def overtake(merge, partitions):
         monkeypatch.setattr(FileMerge, "run", run)
         await client.admin.create_backup(URL, keep=1)
-        monkeypatch.setattr("flyq.client.backup.creating.create.PartitionCopy", lambda *_: pytest.fail("copied again"))
+        monkeypatch.setattr("flyq.backup.creating.create.PartitionCopy", lambda *_: pytest.fail("copied again"))
         await run(merge, partitions)
 
     await prepare_merge(client, URL)

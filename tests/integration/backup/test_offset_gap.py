@@ -8,7 +8,7 @@ import pytest
 import flyq
 from flyq import errors
 from flyq.app.config import StorageSection
-from flyq.client.backup.restoring.execution import RestoreRun
+from flyq.backup.restoring.execution import RestoreRun
 from tests.support.backup.applications import application
 from tests.support.backup.backups import COMPACTED, ORDERS, admin_command, broker, compact, contents, produce
 from tests.support.clusters.cluster import ProcessCluster

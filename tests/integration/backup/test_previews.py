@@ -2,7 +2,7 @@
 
 import pytest
 
-from flyq.client.backup import remote
+from flyq.client.bulk import remote
 from tests.support.backup.backups import admin_command, broker, contents, produce
 from tests.support.brokers.evictions import tiered_broker
 from tests.support.kafka.migration import migration

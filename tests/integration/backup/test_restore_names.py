@@ -11,10 +11,10 @@ import pytest
 from msgspec.structs import astuple
 
 from flyq import errors
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.remote import Remote
-from flyq.client.backup.restoring.execution import RestoreRun
-from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
+from flyq.backup.directory import BackupDirectory
+from flyq.backup.restoring.execution import RestoreRun
+from flyq.backup.restoring.plan import RestoreOptions, RestorePlan
+from flyq.client.bulk.remote import Remote
 from flyq.client.cluster.leaders import request_leaders
 from flyq.model.messages.security import AclInfo
 from flyq.model.security import Acl, Operation, ResourceKind
@@ -197,12 +197,12 @@ async def test_a_restore_waits_for_a_transaction_that_outlasts_its_requests(clie
     async def timing_out_early(self, topic, api, request, *payload):
         with monkeypatch.context() as patch:
             if api is apis.EXPORT_RECORDS and request.frozen and "the restore waits" not in caplog.text:
-                patch.setattr("flyq.client.backup.remote.request_leaders", partial(request_leaders, timeout=0.1))
+                patch.setattr("flyq.client.bulk.remote.request_leaders", partial(request_leaders, timeout=0.1))
             return await call_leader(self, topic, api, request, *payload)
 
     await recreate(client, "")
     monkeypatch.setattr(Remote, "call_leader", timing_out_early)
-    monkeypatch.setattr("flyq.client.backup.remote.CONCURRENCY", 1)
+    monkeypatch.setattr("flyq.client.bulk.concurrency.CONCURRENCY", 1)
     async with client.producer(transactional_id="t") as producer, producer.transaction():
         await (await producer.send("orders", b"", key=b"late", partition=0))
         restoring = asyncio.create_task(client.admin.restore_backup(path, ["orders"], replace=True))

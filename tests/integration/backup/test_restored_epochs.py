@@ -4,7 +4,7 @@ import pytest
 
 import flyq
 from flyq.app.config import BrokerSection
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.model.messages import offset as o
 from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.model.restored_epochs import FIRST_OPENING_EPOCH

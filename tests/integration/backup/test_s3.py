@@ -17,7 +17,7 @@ from aiohttp import web
 from obstore.store import from_url
 
 from flyq import errors
-from flyq.client.backup.directory import BackupDirectory
+from flyq.backup.directory import BackupDirectory
 from tests.support.backup.backups import ORDERS, broker, contents, produce
 from tests.support.backup.object_stores import BUCKET, s3_proxy, seaweedfs
 from tests.support.commands import environment
@@ -278,7 +278,7 @@ async def test_prefix_with_special_characters(source, url):
 
 
 async def test_ranges_and_etags_of_listings(source, url, proxy, monkeypatch):
-    monkeypatch.setattr("flyq.client.backup.directory._MIN_RANGE_NAMES", 1)
+    monkeypatch.setattr("flyq.backup.directory._MIN_RANGE_NAMES", 1)
     backups = [await source.admin.create_backup(url, full=True) for _ in range(5)]
     directory = BackupDirectory(url)
     proxy.requests.clear()

@@ -9,14 +9,14 @@ from aiohttp import ClientSession
 from obstore.store import MemoryStore
 
 from flyq import errors
-from flyq.client.backup import object_storage
-from flyq.client.backup.creating import checkpoint
-from flyq.client.backup.creating.history import History
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.manifest import encode_manifest
-from flyq.client.backup.remote import Remote
-from flyq.client.backup.restoring import survey as planning
-from flyq.client.backup.restoring.execution import RestoreRun
+from flyq.backup import object_storage
+from flyq.backup.creating import checkpoint
+from flyq.backup.creating.history import History
+from flyq.backup.directory import BackupDirectory
+from flyq.backup.manifest import encode_manifest
+from flyq.backup.restoring import survey as planning
+from flyq.backup.restoring.execution import RestoreRun
+from flyq.client.bulk.remote import Remote
 from flyq.model.messages import backup as b
 from flyq.protocol import apis
 from tests.support.backup.backups import COMPACTED, ORDERS, admin_command, broker, compact, contents, files, produce

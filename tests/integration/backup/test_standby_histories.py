@@ -8,9 +8,9 @@ import random
 import pytest
 from obstore.store import MemoryStore
 
-from flyq.client.backup import object_storage
-from flyq.client.backup.creating import checkpoint, partition_copy
-from flyq.client.backup.remote import Remote
+from flyq.backup import object_storage
+from flyq.backup.creating import checkpoint, partition_copy
+from flyq.client.bulk.remote import Remote
 from flyq.model.ids import TopicPartition
 from flyq.model.security import Acl, Operation, ResourceKind
 from tests.support.backup.backups import COMPACTED, broker, compact, contents, produce
@@ -49,7 +49,7 @@ def killed_after(requests: int):
     with pytest.MonkeyPatch.context() as patch, contextlib.suppress(Killed):
         for name in "call", "call_leader":
             patch.setattr(Remote, name, counted(getattr(Remote, name)))
-        patch.setattr("flyq.client.backup.restoring.execution.for_each", one_by_one)
+        patch.setattr("flyq.backup.restoring.execution.for_each", one_by_one)
         yield
 
 

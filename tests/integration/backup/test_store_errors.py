@@ -13,7 +13,7 @@ from aiohttp import web
 from obstore.store import from_url
 
 from flyq import errors
-from flyq.client.backup import object_storage
+from flyq.backup import object_storage
 from flyq.host.ports import reserved_ports
 from flyq.security.tls.certificates import Identity, create_authority, issue_node
 from tests.support.backup.object_stores import cloud_environment, http_server

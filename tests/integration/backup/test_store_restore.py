@@ -9,9 +9,9 @@ import sys
 import pytest
 
 import flyq
-from flyq.client.backup import remote
-from flyq.client.backup.remote import Remote
-from flyq.client.backup.restoring.steps import Reporter
+from flyq.backup.restoring.steps import Reporter
+from flyq.client.bulk import remote
+from flyq.client.bulk.remote import Remote
 from flyq.model.errors import CorruptState, StorageFull, TopicExists, UsageError
 from flyq.model.remote_description import decode_description
 from flyq.protocol import apis

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from flyq import errors
-from flyq.client.backup.creating import create, partition_copy
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.remote import Remote
+from flyq.backup.creating import create, partition_copy
+from flyq.backup.directory import BackupDirectory
+from flyq.client.bulk.remote import Remote
 from flyq.model.messages import backup as b
 from flyq.model.messages.core import NewTopic
 from flyq.protocol import apis

@@ -11,9 +11,9 @@ import pytest
 
 import flyq
 from flyq import errors
+from flyq.backup.restoring.execution import RestoreRun
 from flyq.broker.services.coordination import groups, withheld_offsets
-from flyq.client.backup.remote import Remote
-from flyq.client.backup.restoring.execution import RestoreRun
+from flyq.client.bulk.remote import Remote
 from tests.support.backup.applications import application, java_application
 from tests.support.backup.backups import ORDERS, produce
 from tests.support.kafka.listener import kafka_broker

@@ -9,8 +9,8 @@ import pytest
 import flyq
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, load_config
+from flyq.backup.directory import BackupDirectory
 from flyq.cli.root import run
-from flyq.client.backup.directory import BackupDirectory
 from flyq.kafka.tables import topics as t
 from flyq.model.errors import CorruptState
 from flyq.model.messages.cluster import DescribeConfigsRequest, DescribeConfigsResponse

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 import flyq
 from flyq import errors
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import AlterIsr, IsrProposal
 from flyq.metadata.image.image import MetadataImage, Reassignment

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from flyq.client.backup.creating import partition_copy
-from flyq.client.backup.directory import BackupDirectory
+from flyq.backup.creating import partition_copy
+from flyq.backup.directory import BackupDirectory
 from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.ids import TopicPartition
 from flyq.model.security import Acl, Operation, ResourceKind

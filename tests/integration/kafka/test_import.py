@@ -10,7 +10,7 @@ import pytest
 import flyq
 from flyq import TopicPartition, errors
 from flyq.app.config import ListenSection
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.client.cluster.bootstrap import parse_bootstrap
 from flyq.kafka.errors import Code
 from flyq.kafka.tables.configs import ConfigEntry, DescribeConfigsResponse

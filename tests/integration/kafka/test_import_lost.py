@@ -11,7 +11,7 @@ from aiokafka import TopicPartition as KafkaPartition
 
 import flyq
 from flyq import OffsetAndMetadata, TopicPartition, errors
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.client.cluster.bootstrap import parse_bootstrap
 from flyq.kafka_import.destination import Destination
 from flyq.kafka_import.lost_run import LostSourceRun

@@ -7,7 +7,7 @@ import pytest
 
 import flyq
 from flyq import errors
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.kafka.config_names import TOPIC
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import configs as c

@@ -230,7 +230,7 @@ async def test_both_starts_are_reported(rig):
 
 
 async def test_a_backup_has_the_history_and_stays_incremental(rig, monkeypatch, tmp_path):
-    monkeypatch.setattr("flyq.client.backup.creating.partition_copy.FILE_BYTES", 1)
+    monkeypatch.setattr("flyq.backup.creating.partition_copy.FILE_BYTES", 1)
     for _ in range(10):
         await rig.cold.write(None, bytes(100_000))
     await evict(rig.broker, "cold")

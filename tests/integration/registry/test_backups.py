@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from flyq.client.backup.creating.create import BackupRun
+from flyq.backup.creating.create import BackupRun
 from flyq.errors import RegistryRefused
 from tests.support.backup.backups import broker, contents, produce
 from tests.support.kafka.migration import migration

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from flyq import TopicPartition
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.model.messages.offset import ResetOffsetsRequest, ResetPartition
 from flyq.protocol import apis
 from tests.support.backup import backups

@@ -10,10 +10,10 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from flyq.backup.creating.partition_copy import FILE_BYTES, PartitionCopy
+from flyq.backup.manifest import PartitionBackup
+from flyq.backup.restoring.cut import PartitionCut
 from flyq.broker.services.admin.export import read_for_cut
-from flyq.client.backup.creating.partition_copy import FILE_BYTES, PartitionCopy
-from flyq.client.backup.manifest import PartitionBackup
-from flyq.client.backup.restoring.cut import PartitionCut
 from flyq.model.errors import CorruptLog, FlyqError, LogTruncated, NotAvailable, UnknownTopic
 from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import ExportedTopic, ExportRecordsRequest

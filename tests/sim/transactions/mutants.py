@@ -20,10 +20,10 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from flyq.backup.restoring.cut import PartitionCut
 from flyq.broker.services.admin import export
 from flyq.broker.transactions import decisions
 from flyq.broker.transactions.timeouts import TransactionTimeouts
-from flyq.client.backup.restoring.cut import PartitionCut
 from flyq.metadata.controller import transaction_offsets, transaction_topics, transactions
 from flyq.metadata.controller.transaction_draft import TransactionsDraft
 from flyq.metadata.image.transaction_image import TransactionsImage

@@ -10,13 +10,13 @@ from pathlib import Path
 
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.backup.creating.create import BackupRun
+from flyq.backup.directory import BackupDirectory
+from flyq.backup.restoring.execution import RestoreRun
+from flyq.backup.restoring.plan import RestoreOptions, RestorePlan
+from flyq.backup.retention import Retention
 from flyq.client.api import Client, connect
-from flyq.client.backup.creating.create import BackupRun
-from flyq.client.backup.directory import BackupDirectory
-from flyq.client.backup.remote import Remote
-from flyq.client.backup.restoring.execution import RestoreRun
-from flyq.client.backup.restoring.plan import RestoreOptions, RestorePlan
-from flyq.client.backup.retention import Retention
+from flyq.client.bulk.remote import Remote
 from flyq.client.cluster.leaders import raise_first_error, request_leaders
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse

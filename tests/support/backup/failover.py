@@ -1,6 +1,6 @@
 """The requests with which a Kafka client continues on another cluster."""
 
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.model.messages import core as m
 from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.protocol import apis

@@ -1,8 +1,8 @@
 """A remote store in a directory, whose objects and descriptions a test writes itself."""
 
-from flyq.client.backup.from_store.manifest import StoreOptions, store_manifest
-from flyq.client.backup.from_store.source import StoreSource
-from flyq.client.backup.storage import LocalStorage
+from flyq.backup.from_store.manifest import StoreOptions, store_manifest
+from flyq.backup.from_store.source import StoreSource
+from flyq.backup.storage import LocalStorage
 from flyq.model.remote_description import DescribedTopic, Description, encode_description
 from flyq.records.header import iter_headers
 from tests.support.storage.remote_objects import encoded, stored_batch

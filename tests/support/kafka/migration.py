@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager, closing
 
 import flyq
 from flyq import OffsetAndMetadata
-from flyq.client.backup import remote
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk import concurrency
+from flyq.client.bulk.remote import Remote
 from flyq.client.cluster.bootstrap import parse_bootstrap
 from flyq.kafka_import.destination import Destination
 from flyq.kafka_import.run import ImportRun, Options
@@ -94,7 +94,7 @@ def after(monkeypatch, step, *events):
     Topics and groups are handled one at a time. Otherwise, an interruption would abandon another call's request, and
     the broker could execute it during the next run.
     """
-    monkeypatch.setattr(remote, "CONCURRENCY", 1)
+    monkeypatch.setattr(concurrency, "CONCURRENCY", 1)
     method, remaining = getattr(Destination, step), list(events)
 
     async def hooked(*arguments):

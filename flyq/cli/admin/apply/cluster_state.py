@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.cli.admin.apply.file import DesiredState
 from flyq.cli.admin.apply.managed import Managed
-from flyq.client.backup.remote import Remote
+from flyq.client.bulk.remote import Remote
 from flyq.model.errors import NotAuthorized
 from flyq.model.limits import MAX_MANAGED_KEYS_PER_COMMAND
 from flyq.model.messages import managed as mg
