@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.cli.common.documents import check_extra_keys, integer, parse_json, table, wrong_type
+from flyq.cli.common.documents import check_extra_keys
 from flyq.model.errors import InvalidName, UsageError
 from flyq.model.ids import TopicPartition
+from flyq.model.inputs.documents import integer, parse_json, table, wrong_type
 from flyq.model.names import check_topic_name
 
 _MAX_INT32 = 2**31 - 1

@@ -11,8 +11,8 @@ from difflib import get_close_matches
 from itertools import islice, zip_longest
 
 from flyq.cli.common.output import note
-from flyq.cli.common.terminal import escaped
 from flyq.model.errors import UsageError
+from flyq.model.inputs.escapes import escaped
 from flyq.model.reports.limits import abbreviate
 
 _DELIMITERS = ",;\t|"

@@ -1,38 +1,13 @@
-"""Format and parse group and member IDs.
-
-Unprintable bytes and backslashes become `\\xNN`, so each displayed ID is unique and valid as an argument.
-"""
+"""Selects groups and members by the IDs in a command's arguments."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
 
 from flyq.cli.common.options import matching
-from flyq.cli.common.terminal import escaped
 from flyq.model.errors import FlyqError, UnknownGroup, UnknownMember, UsageError
-from flyq.model.limits import MAX_GROUP_ID
+from flyq.model.inputs.typed_names import group_bytes, id_text
 from flyq.model.names import member_text as member_text
-
-_ESCAPE = re.compile(rb"\\x([0-9A-Fa-f]{2})")
-
-
-def id_text(data: bytes) -> str:
-    text = data.decode("utf-8", "surrogateescape")
-    return "".join(c if c.isprintable() and c != "\\" else escaped(c) for c in text)
-
-
-def id_bytes(text: str) -> bytes:
-    """Parse an ID argument, decoding `\\xNN` escapes."""
-    return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), text.encode("utf-8", "surrogateescape"))
-
-
-def group_bytes(text: str) -> bytes:
-    """Parse a group ID argument. Raises `UsageError` for an invalid length."""
-    group = id_bytes(text)
-    if not 1 <= len(group) <= MAX_GROUP_ID:
-        raise UsageError(f"a group ID must have 1 to {MAX_GROUP_ID} bytes, not {len(group)}")
-    return group
 
 
 def select_groups(names: Sequence[str], known: Iterable[bytes], *, regex: bool) -> list[bytes]:

@@ -13,12 +13,12 @@ import msgspec
 
 from flyq.cli.common.decoded_json import to_json
 from flyq.cli.common.output import note
-from flyq.cli.common.terminal import escape_json
 from flyq.client.decoder_outages import unavailable_schema
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Access, Deserializer, RecordDeserializer, schemas_of
 from flyq.codecs import SchemaCodec, schema
 from flyq.model.errors import FlyqError, NotRegistered, UndecodableRecord, UsageError
+from flyq.model.inputs.escapes import escape_json
 from flyq.registry.copies import FIELDS, digest, fingerprint, is_key
 from flyq.schema.framing import GUID_PREFIX_SIZE, HEADER_NAMES, PREFIX_SIZE, header_prefix, schema_id
 from flyq.worker.importing import load_codec, prepare_imports

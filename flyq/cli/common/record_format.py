@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from flyq.cli.common.terminal import escape_line, escape_text, json_line
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import UsageError
+from flyq.model.inputs.escapes import escape_line, escape_text, json_line
 from flyq.records.json_form import json_bytes, json_headers
 
 if TYPE_CHECKING:

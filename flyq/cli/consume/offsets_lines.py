@@ -6,14 +6,14 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.group_names import id_text
 from flyq.cli.common.record_codecs import RecordCodecs
 from flyq.cli.common.record_format import BlockFormatter, Formatter, block_formatter, formatter, record_document
-from flyq.cli.common.terminal import json_line
 from flyq.client.records import ConsumerRecord
 from flyq.groups.offset_records import OffsetRecord, decode_offset_record
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model.errors import CorruptBatch
+from flyq.model.inputs.escapes import json_line
+from flyq.model.inputs.typed_names import id_text
 from flyq.registry.copies import FIELDS
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ import secrets
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from flyq.cli.common.group_names import id_text
 from flyq.cli.common.output import JSON, note
 from flyq.cli.dead_letters.reading import groups_by_topic
 from flyq.cli.dead_letters.replays import Destination, Replay, needing_choice, other_groups
 from flyq.model.errors import FlyqError, NotAuthorized, UsageError
+from flyq.model.inputs.typed_names import id_text
 from flyq.model.units import counted
 
 if TYPE_CHECKING:

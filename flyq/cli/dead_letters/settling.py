@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from flyq.cli.common.group_names import id_text
 from flyq.cli.common.output import note
 from flyq.cli.dead_letters.letter import Letter, own_headers
 from flyq.cli.dead_letters.plan import PartitionPlan
@@ -20,6 +19,7 @@ from flyq.host.clock import SystemClock
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, replay_headers
 from flyq.model.errors import FencedProducer, FlyqError
 from flyq.model.ids import TopicPartition
+from flyq.model.inputs.typed_names import id_text
 from flyq.model.limits import KIB
 from flyq.records.message import Headers
 

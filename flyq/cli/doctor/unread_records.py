@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.cli.common.group_names import id_text
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, Finding
 from flyq.model import reasons as codes
+from flyq.model.inputs.typed_names import id_text
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.reports.group_lag import is_lagging
 from flyq.model.reports.group_reports import retention_fields

@@ -6,12 +6,13 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.group_names import id_text, member_text, unknown_group
+from flyq.cli.common.group_names import member_text, unknown_group
 from flyq.cli.common.output import Column
 from flyq.cli.common.results import error_document, error_of
 from flyq.client.admin.lag import LagReader
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, UnknownGroup
+from flyq.model.inputs.typed_names import id_text
 from flyq.model.messages.offset import GroupInfo, MemberInfo
 from flyq.model.reports.group_lag import queue_fields
 from flyq.model.reports.group_reports import GroupReports, retention_fields, unknown_field

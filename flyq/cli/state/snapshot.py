@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from flyq.cli.common.group_names import id_text
 from flyq.cli.state.sample import MAX_GROUPS, Sample, SampleRequest, take_sample
 from flyq.client.admin.lag import LagCache, LagReader
 from flyq.host.children.name_pattern import NamePattern
 from flyq.model.errors import UsageError
+from flyq.model.inputs.typed_names import id_text
 from flyq.model.messages.offset import GroupInfo
 from flyq.model.reports.lag_rows import (
     OffsetKey,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from flyq.cli.common.group_names import id_text
 from flyq.cli.state.sample import Sample
+from flyq.model.inputs.typed_names import id_text
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.messages.core import LogInfo
 from flyq.model.reports.group_lag import jobs_field

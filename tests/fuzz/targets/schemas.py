@@ -6,7 +6,6 @@ from functools import cache
 import msgspec
 
 from flyq.cli.admin.schemas.command import _parse_reference
-from flyq.cli.admin.schemas.source import parse_level, parse_type
 from flyq.client.schemas.registry import Registered, parse_response
 from flyq.model.errors import FlyqError
 from flyq.records.builder import encode_batch
@@ -20,6 +19,7 @@ from flyq.schema.definition import Compatibility, Definition, SchemaType
 from flyq.schema.formats.compatibility import incompatibilities
 from flyq.schema.formats.parsing import parse, parse_new
 from flyq.schema.payloads.loading import load
+from flyq.schema.typed_settings import parse_level, parse_type
 from tests.fuzz.target import JSON, Target, text
 
 _SCHEMAS = {

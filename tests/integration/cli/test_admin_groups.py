@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from flyq import sync
-from flyq.cli.common.group_names import id_text
+from flyq.model.inputs.typed_names import id_text
 from tests.support.commands import Flyq, Spawn, read_line, stop
 from tests.support.waiting import block_until
 

@@ -4,7 +4,7 @@ import pydantic
 import pytest
 
 from flyq import codecs, errors
-from flyq.cli.admin.schemas.subjects import Subjects
+from flyq.client.schemas.subjects import Subjects
 from flyq.schema.definition import Compatibility
 
 pytestmark = pytest.mark.slow

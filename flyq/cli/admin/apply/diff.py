@@ -15,7 +15,7 @@ from msgspec.structs import astuple
 from flyq.backup.restoring.set_aside import is_kept_copy
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
 from flyq.cli.admin.apply.managed import Entry
-from flyq.cli.common.typed_names import as_typed
+from flyq.model.inputs.typed_names import as_typed
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import UserChange
 from flyq.model.names import SCHEMAS_TOPIC

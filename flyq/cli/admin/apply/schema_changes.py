@@ -18,7 +18,7 @@ from flyq.cli.admin.apply.diff import ALTER, CREATE, Change
 from flyq.cli.admin.apply.file import Mistakes, entry_name
 from flyq.cli.admin.apply.schema_entries import CURRENT, SchemaEntry, schemas_document
 from flyq.cli.admin.schemas.source import from_file, from_model
-from flyq.cli.admin.schemas.subjects import Registered, Subjects
+from flyq.client.schemas.subjects import Registered, Subjects
 from flyq.model.errors import FlyqError, UsageError
 from flyq.registry.submission import check_subject
 from flyq.schema.definition import Compatibility, Definition, Reference

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from flyq.cli.admin.schemas.source import parse_level, parse_type
-from flyq.cli.admin.schemas.subjects import Registered
-from flyq.cli.common.documents import integer, table, wrong_type
+from flyq.client.schemas.subjects import Registered
 from flyq.model.errors import UsageError
+from flyq.model.inputs.documents import integer, table, wrong_type
 from flyq.schema.definition import Compatibility, SchemaType
+from flyq.schema.typed_settings import parse_level, parse_type
 
 _SOURCES = ("file", "schema", "model")
 _VERSION_KEYS = (*_SOURCES, "type", "references")

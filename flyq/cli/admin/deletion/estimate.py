@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from flyq.cli.common.group_names import id_text
+from flyq.model.inputs.typed_names import id_text
 from flyq.model.limits import CLOCK_SKEW_MS
 from flyq.model.reports.limits import abbreviate
 from flyq.model.retention_changes import Loss

@@ -9,7 +9,6 @@ import click
 
 from flyq.cli.admin.groups.offset_moves import committed_offsets, fetch_bounds, fetch_topics, print_preview_lines
 from flyq.cli.admin.groups.offset_plan import ResetKind, ResetTarget
-from flyq.cli.common.group_names import group_bytes, id_text
 from flyq.cli.common.options import change_options, confirm, partitions_option, regex_option, with_admin
 from flyq.cli.common.output import note
 from flyq.cli.common.results import Results
@@ -18,6 +17,7 @@ from flyq.cli.state.groups import group_error
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import UnknownPartition, WrongGroupType
 from flyq.model.ids import TopicPartition
+from flyq.model.inputs.typed_names import group_bytes, id_text
 from flyq.program.exit_codes import EXIT_CODES
 
 if TYPE_CHECKING:

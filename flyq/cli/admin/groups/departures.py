@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.group_names import id_text
 from flyq.cli.common.output import Column
 from flyq.model.errors import FlyqError
 from flyq.model.inputs.times import format_time_ms
+from flyq.model.inputs.typed_names import id_text
 from flyq.model.messages.departures import TIMEOUTS, Departure
 from flyq.model.reports.departures import departure_document, reason_text
 

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flyq.cli.admin.groups.offset_files import FileOffset
 from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, Move, ResetKind, ResetTarget, plan
-from flyq.cli.common.group_names import id_text
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit_json, emit_table, note, note_count
 from flyq.cli.common.results import Results, catch_error
 from flyq.cli.state.groups import group_error
 from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
+from flyq.model.inputs.typed_names import id_text
 from flyq.model.messages.offset import ResetPartition
 
 if TYPE_CHECKING:

@@ -9,26 +9,9 @@ from contextlib import redirect_stdout
 from flyq.cli.common.documents import read_file
 from flyq.model.errors import UsageError
 from flyq.model.inputs.text import decode_text
-from flyq.model.nearest import did_you_mean
-from flyq.schema.definition import Compatibility, Definition, SchemaType
+from flyq.schema.definition import Definition, SchemaType
 
-TYPES = tuple(kind.lower() for kind in SchemaType)
 _TYPE_BY_EXTENSION = {".avsc": SchemaType.AVRO, ".proto": SchemaType.PROTOBUF, ".json": SchemaType.JSON}
-
-
-def parse_type(text: str) -> SchemaType:
-    """Return the type with this name, in any case. Raises `UsageError`."""
-    if text.lower() not in TYPES:
-        raise UsageError(f"type must be {', '.join(TYPES)}, not {text[:80]!r}")
-    return SchemaType(text.upper())
-
-
-def parse_level(text: str) -> Compatibility:
-    """Return the compatibility level with this name, in any case. Raises `UsageError`."""
-    name = text.upper().replace("-", "_")
-    if name not in Compatibility.__members__:
-        raise UsageError(f"unknown compatibility level {text[:80]!r}{did_you_mean(name, Compatibility.__members__)}")
-    return Compatibility(name)
 
 
 def from_file(path: str, kind: SchemaType | None) -> Definition:

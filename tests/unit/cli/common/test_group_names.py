@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.cli.common.group_names import group_bytes, id_bytes, id_text, member_bytes, member_text, select_groups
+from flyq.cli.common.group_names import member_bytes, member_text, select_groups
 from flyq.model.errors import UsageError
+from flyq.model.inputs.typed_names import group_bytes, id_bytes, id_text
 
 
 @pytest.mark.slow
