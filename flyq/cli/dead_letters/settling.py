@@ -7,12 +7,11 @@ so two cannot settle the same letter or overwrite each other's progress.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
-from flyq.cli.common.output import note
 from flyq.cli.dead_letters.letter import Letter, own_headers
 from flyq.cli.dead_letters.plan import PartitionPlan
-from flyq.cli.dead_letters.reading import content_of, read_letters, scan, stored_state
+from flyq.cli.dead_letters.reading import LetterReader
 from flyq.cli.dead_letters.replays import Destination, Replay, failed_groups, plan_replays
 from flyq.client.records import OffsetAndMetadata
 from flyq.host.clock import SystemClock
@@ -22,9 +21,6 @@ from flyq.model.ids import TopicPartition
 from flyq.model.inputs.typed_names import id_text
 from flyq.model.limits import KIB
 from flyq.records.message import Headers
-
-if TYPE_CHECKING:
-    from flyq.client.api import Client
 
 TRANSACTION_RECORDS = 500
 _TRANSACTION_BYTES = 256 * KIB
@@ -46,13 +42,13 @@ _Offsets: TypeAlias = dict[PartitionPlan, list[int]]
 class Settler:
     """Replays to `destination`, or discards if it is None. `left` counts the letters that cannot be replayed."""
 
-    def __init__(self, client: Client, topic: str, destination: Destination | None) -> None:
+    def __init__(self, reader: LetterReader, topic: str, destination: Destination | None) -> None:
         self.settled = 0
         self.written = 0
         self.left = 0
         self.in_flight = ""
         """The IDs in the open transaction, for finding a record that the destination rejects."""
-        self._client = client
+        self._reader, self._client = reader, reader.client
         self._topic = topic
         self._destination = destination
         self._uses_append_time: dict[str, bool] = {}
@@ -107,12 +103,11 @@ class Settler:
 
     async def _up_to_date(self, plans: Sequence[PartitionPlan]) -> Sequence[PartitionPlan]:
         """Leave out the letters that another command has settled since the scan."""
-        stored = await stored_state(self._client, [plan.tp for plan in plans])
+        stored = await self._reader.stored_state([plan.tp for plan in plans])
         if all(plan.stored == stored[plan.tp] for plan in plans):
             return plans
         selected = {(plan.tp.partition, offset) for plan in plans for offset in plan.selected}
-        return await scan(
-            self._client,
+        return await self._reader.scan(
             self._topic,
             lambda it: (it.record.partition, it.record.offset) in selected,
             for_replay=self._destination is not None,
@@ -129,12 +124,12 @@ class Settler:
         by_partition, size = {plan.tp.partition: plan for plan in plans}, 0
         offsets: _Offsets = {}
         sends: list[_Send] = []
-        async for _, letter in read_letters(self._client, self._topic, [replay[0] for replay in replays.values()]):
+        async for _, letter in self._reader.read_letters(self._topic, [replay[0] for replay in replays.values()]):
             replay = replays[letter.id]
             send = await self._route(letter, replay, self._destination)
             if isinstance(send, str):
                 for each in (each for each in replay if each.selected):
-                    note(f"flyq: warning: {each.id} stays waiting: {send}")
+                    self._reader.warn(f"{each.id} stays waiting: {send}")
                     self.left += 1
                 continue
             sends.append(send)
@@ -165,7 +160,7 @@ class Settler:
                 f"group {id_text(groups[0])} no longer reads {topic}, or you may not describe it; "
                 "start it, allow `describe`, or replay with --all-groups instead"
             )
-        if (record := await content_of(self._client, letter)) is None:
+        if (record := await self._reader.content_of(letter)) is None:
             return f"it has no copy of the record, which is no longer in {source}"
         # The first producer may have had another partitioner, so the key alone does not give the partition.
         if topic != source or (partition or 0) >= destination.partition_counts[topic]:

@@ -18,7 +18,7 @@ import pytest
 
 from flyq import Retry, connect, sync
 from flyq.cli.dead_letters import plan, reading, settling
-from flyq.cli.dead_letters.reading import scan
+from flyq.cli.dead_letters.reading import LetterReader
 from flyq.cli.dead_letters.replays import Destination
 from flyq.cli.dead_letters.settling import Settler
 from flyq.client.admin.admin import Admin
@@ -235,9 +235,10 @@ def test_two_replays_at_once_repeat_nothing(flyq, address, topic, dlq, letters, 
     async def both():
         async with connect(address) as client:
             plans = [
-                await scan(client, dlq, lambda letter: letter.record.value != b"0", for_replay=True) for _ in range(2)
+                await LetterReader(client, print).scan(dlq, lambda letter: letter.record.value != b"0", for_replay=True)
+                for _ in range(2)
             ]
-            first, second = (Settler(client, dlq, Destination(None, {topic: 3})) for _ in range(2))
+            first, second = (Settler(LetterReader(client, print), dlq, Destination(None, {topic: 3})) for _ in range(2))
 
             async def route(letter, *others):
                 if letter.record.value == overtaken_at:
@@ -436,8 +437,9 @@ async def test_reads_continue_when_their_records_are_deleted(address, dlq, low):
         assert (await anext(newest)).offset == 2
         await client.admin.delete_records({tp: low})
         assert [record async for record in newest] == []
-        assert [it.offset async for it in reading.read_range(client, consumer, tp, 0, 3)] == list(range(low, 3))
-        assert [it async for it in reading.read_range(client, consumer, tp, 0, 1)] == []
+        reader = LetterReader(client, print)
+        assert [it.offset async for it in reader.read_range(consumer, tp, 0, 3)] == list(range(low, 3))
+        assert [it async for it in reader.read_range(consumer, tp, 0, 1)] == []
         with pytest.raises(OffsetOutOfRange, match=f"watermark of partition {tp} is 3"):
             await client.admin.delete_records({tp: 9})
 
@@ -447,12 +449,14 @@ def test_a_replay_fails_if_its_letters_are_deleted_meanwhile(flyq, address, topi
         for value in (b"0", b"1"):
             producer.send(dlq, value, partition=0, headers={"flyq-topic": topic.encode()})
 
-    async def delete_and_read(client, *arguments):
-        await client.admin.delete_records({TopicPartition(dlq, 0): 1})
-        async for found in reading.read_letters(client, *arguments):
+    read_letters = LetterReader.read_letters
+
+    async def delete_and_read(reader, *arguments):
+        await reader.client.admin.delete_records({TopicPartition(dlq, 0): 1})
+        async for found in read_letters(reader, *arguments):
             yield found
 
-    monkeypatch.setattr("flyq.cli.dead_letters.settling.read_letters", delete_and_read)
+    monkeypatch.setattr(LetterReader, "read_letters", delete_and_read)
     done = flyq("dead-letters", "replay", dlq, "--all", "--to", topic, "-y")
     assert done.code != 0
     assert "run the command again" in done.err

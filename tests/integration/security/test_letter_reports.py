@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flyq.broker.monitoring.groups import dead_letters as monitoring
-from flyq.cli.dead_letters.reading import scan
+from flyq.cli.dead_letters.reading import LetterReader
 from flyq.cli.dead_letters.settling import Settler
 from flyq.gateway.rest import dead_letters as rest
 from flyq.model.security import Acl, Operation, ResourceKind
@@ -41,7 +41,8 @@ async def token(client, user):
 
 
 async def discard(client, keys):
-    await Settler(client, "dead", None).run(await scan(client, "dead", lambda letter: int(letter.record.key) in keys))
+    reader = LetterReader(client, print)
+    await Settler(reader, "dead", None).run(await reader.scan("dead", lambda letter: int(letter.record.key) in keys))
 
 
 async def test_the_list_follows_acls_and_limits(secure, client, monkeypatch):

@@ -9,16 +9,14 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from flyq.cli.admin.apply.cluster_state import record_managed
 from flyq.cli.admin.apply.diff import Plan
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, entry_name
-from flyq.cli.admin.placement_checks import warn_of_losses
-from flyq.cli.admin.previews import topic_warnings
 from flyq.model.errors import FlyqError
-from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_ACLS_PER_COMMAND
 from flyq.model.security import user_principal
 from flyq.security.authz.authorizer import check_acl_operation
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient
+    from flyq.client.admin.reassignments import Reassignment
 
 T = TypeVar("T")
 
@@ -40,8 +38,8 @@ class Execution:
         self._client = client
         self._timeout_ms = client.settings.request_timeout_ms
         self._dry_run = mistakes is not None
-        self.moving: list[TopicPartition] = []
-        """The partitions whose replicas are being added or removed."""
+        self.moves: list[Reassignment] = []
+        """The reassignments that add or remove replicas."""
         self.warnings: list[str] = []
         """The broker's warnings about settings that it accepts."""
 
@@ -114,23 +112,19 @@ class Execution:
             )
 
     def _check(self, outcomes: Mapping[str, Any]) -> None:
-        self.warnings += topic_warnings(outcomes.values())
         for name, outcome in outcomes.items():
+            self.warnings += [f"topic {name}: {warning}" for warning in outcome.warnings]
             with self._entry(entry_name("topics", name)):
                 if outcome.error is not None:
                     raise outcome.error
 
     async def _replication_factors(self, throttle: int | None) -> None:
-        planned = []
         for name, update in self._plan.altered_topics.items():
             if update.replication_factor:
                 with self._entry(entry_name("topics", name)):
                     moves = await self._admin.plan_reassignments([name], replication_factor=update.replication_factor)
                     await self._admin.reassign_partitions(moves, throttle=throttle, validate_only=self._dry_run)
-                    self.moving += [move.topic_partition for move in moves]
-                    planned += moves
-        if planned and self._dry_run:
-            await warn_of_losses(self._admin, planned)
+                    self.moves += moves
 
     async def _set_passwords(self, names: Sequence[str], passwords: Mapping[str, str]) -> None:
         for name in names:

@@ -6,7 +6,6 @@ The check runs here, because it must use the levels and the referenced versions 
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
@@ -17,10 +16,8 @@ from msgspec.structs import replace
 from flyq.cli.admin.apply.diff import ALTER, CREATE, Change
 from flyq.cli.admin.apply.file import Mistakes, entry_name
 from flyq.cli.admin.apply.schema_entries import CURRENT, SchemaEntry, schemas_document
-from flyq.cli.admin.schemas.source import from_file, from_model
 from flyq.client.schemas.subjects import Registered, Subjects
 from flyq.model.errors import FlyqError, UsageError
-from flyq.registry.submission import check_subject
 from flyq.schema.definition import Compatibility, Definition, Reference
 from flyq.schema.formats.compatibility import incompatibilities
 from flyq.schema.formats.parsing import parse_new
@@ -49,25 +46,8 @@ class _SubjectPlan:
     details: list[str] = field(default_factory=list)
 
 
-_Label = tuple[str, int]
+Label = tuple[str, int]
 """A schema in the file: its subject, and `CURRENT` or its number in `earlier`. The registry's number may differ."""
-
-
-def read_schemas(entries: Mapping[str, SchemaEntry], directory: str, mistakes: Mistakes) -> dict[_Label, Definition]:
-    """Return the schemas in the entries. A relative path starts at `directory`."""
-    schemas = {}
-    for subject, entry in entries.items():
-        with mistakes.within(entry_name("schemas", subject)):
-            check_subject(subject)
-            for number, version in entry.versions.items():
-                if version.file:
-                    path = os.path.join(directory, os.path.expanduser(version.file))
-                    schemas[subject, number] = from_file(path, version.type)
-                elif version.model:
-                    schemas[subject, number] = from_model(version.model, version.type)
-                elif version.type is not None:
-                    schemas[subject, number] = Definition(version.type, version.schema)
-    return schemas
 
 
 async def export_schemas(client: AdminClient) -> dict[str, Any]:
@@ -87,11 +67,11 @@ class SchemaChanges:
     """The difference between the entries and the registry. Nothing is ever deleted."""
 
     def __init__(
-        self, client: AdminClient, entries: Mapping[str, SchemaEntry], schemas: Mapping[_Label, Definition]
+        self, client: AdminClient, entries: Mapping[str, SchemaEntry], schemas: Mapping[Label, Definition]
     ) -> None:
         self._subjects, self._entries, self._schemas = Subjects(client), entries, schemas
         self._steps: list[_Step] = []
-        self._numbers: dict[_Label, int] = {}
+        self._numbers: dict[Label, int] = {}
         """For each schema in the file, the version that it has or will get."""
         self._plans: dict[str, _SubjectPlan] = {}
         self._resolved: dict[tuple[str, int], Definition] = {}
@@ -117,11 +97,11 @@ class SchemaChanges:
         if self._steps and not await self._subjects.is_writable():
             mistakes.add("schemas", "an external registry writes the schemas; make the changes there")
 
-    def _needs(self) -> dict[_Label, list[_Label]]:
+    def _needs(self) -> dict[Label, list[Label]]:
         """Return what must be registered before each version."""
-        needs: dict[_Label, list[_Label]] = {}
+        needs: dict[Label, list[Label]] = {}
         for subject, entry in self._entries.items():
-            previous: list[_Label] = []
+            previous: list[Label] = []
             for number, version in entry.versions.items():
                 needs[subject, number] = previous + [to for to in version.references.values() if to in self._schemas]
                 previous = [(subject, number)]
@@ -140,7 +120,7 @@ class SchemaChanges:
             except FlyqError as error:
                 raise type(error)(f"{entry_name('schemas', subject)}: {error.message}", error.details) from None
 
-    async def _plan_version(self, label: _Label) -> None:
+    async def _plan_version(self, label: Label) -> None:
         subject, number = label
         if subject not in self._plans:
             self._plans[subject] = await self._plan_level(subject)
@@ -187,7 +167,7 @@ class SchemaChanges:
         plan.details.append(f"new version: {number}")
         return number
 
-    async def _reference(self, name: str, target: _Label) -> Reference:
+    async def _reference(self, name: str, target: Label) -> Reference:
         number = self._numbers.get(target) or (await self._subjects.version(*target)).version
         return Reference(name, target[0], number)
 

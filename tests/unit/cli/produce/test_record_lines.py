@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.cli.common.record_format import record_document
+from flyq.cli.dead_letters.command import letter_document
 from flyq.cli.dead_letters.letter import Letter
 from flyq.cli.produce import json_splitter
 from flyq.cli.produce.json_splitter import JsonSplitter
@@ -141,7 +142,7 @@ def test_a_json_field_is_never_dropped(line: bytes, expected_message: str) -> No
 
 def test_what_other_commands_print_is_read_without_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
     record = ConsumerRecord("t", 0, 1, 2, b"k", b"v", [("h", b"1")])
-    printed, letter = record_document(record), Letter.of(record).document()
+    printed, letter = record_document(record), letter_document(Letter.of(record))
     kcat = {"topic": "t", "partition": 0, "offset": 1, "tstype": "create", "ts": 2, "broker": 1}
     kcat |= {"headers": ["h", "1"], "key": "k", "payload": "v"}
     for document in (
