@@ -1,5 +1,1 @@
-"""The `flyq dead-letters` commands.
-
-Which letters are waiting is stored as a group's offsets (`flyq/model/dead_letters.py`), so `settling.py` can replay and
-mark them in one transaction. `replays.py` merges the letters of one record.
-"""
+"""The `flyq dead-letters` commands: the options and output for `flyq.dead_letters`."""

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from flyq.cli.common.output import JSON, note
-from flyq.cli.dead_letters.reading import groups_by_topic
-from flyq.cli.dead_letters.replays import Destination, Replay, needing_choice, other_groups
+from flyq.dead_letters.reading import groups_by_topic
+from flyq.dead_letters.replays import Destination, Replay, needing_choice, other_groups
 from flyq.model.errors import FlyqError, NotAuthorized, UsageError
 from flyq.model.inputs.typed_names import id_text
 from flyq.model.units import counted

@@ -17,12 +17,12 @@ from urllib.parse import quote
 import pytest
 
 from flyq import Retry, connect, sync
-from flyq.cli.dead_letters import plan, reading, settling
-from flyq.cli.dead_letters.reading import LetterReader
-from flyq.cli.dead_letters.replays import Destination
-from flyq.cli.dead_letters.settling import Settler
 from flyq.client.admin.admin import Admin
 from flyq.client.producer.transaction import Transaction
+from flyq.dead_letters import plan, reading, settling
+from flyq.dead_letters.reading import LetterReader
+from flyq.dead_letters.replays import Destination
+from flyq.dead_letters.settling import Settler
 from flyq.model.dead_letters import skips_replay
 from flyq.model.errors import FencedProducer, NotAvailable, OffsetOutOfRange
 from flyq.model.ids import TopicPartition

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from flyq.broker.monitoring.groups import dead_letters as monitoring
-from flyq.cli.dead_letters.reading import LetterReader
-from flyq.cli.dead_letters.settling import Settler
+from flyq.dead_letters.reading import LetterReader
+from flyq.dead_letters.settling import Settler
 from flyq.gateway.rest import dead_letters as rest
 from flyq.model.security import Acl, Operation, ResourceKind
 from tests.support.waiting import until

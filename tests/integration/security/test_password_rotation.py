@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flyq.cli.admin.apply.file import parse_state
+from flyq.apply.file import parse_state
 from flyq.client.cluster.login import Login
 from flyq.model.errors import FlyqError, InvalidRequest, MetadataConflict, UnknownUser, UsageError
 from flyq.model.messages import core as m

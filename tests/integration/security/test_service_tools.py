@@ -11,7 +11,7 @@ import pytest
 import sqlalchemy as sa
 
 from flyq import Schedule, TopicPartition
-from flyq.cli.dead_letters.reading import read_range
+from flyq.dead_letters.reading import read_range
 from flyq.errors import NotAuthorized
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables, publish

@@ -1,4 +1,1 @@
-"""`flyq admin apply` and `flyq admin export`: a cluster's topics, users, ACLs and quotas as a file.
-
-`diff.py` compares the file with the metadata export that backups also use.
-"""
+"""`flyq admin apply` and `flyq admin export`: the options and output for `flyq.apply`."""

@@ -13,11 +13,11 @@ from hypothesis import strategies as st
 
 from flyq.cli.common.record_format import record_document
 from flyq.cli.dead_letters.command import letter_document
-from flyq.cli.dead_letters.letter import Letter
 from flyq.cli.produce import json_splitter
 from flyq.cli.produce.json_splitter import JsonSplitter
 from flyq.cli.produce.record_lines import LineSplitter, line_parser, parse_header, parse_json
 from flyq.client.records import ConsumerRecord
+from flyq.dead_letters.letter import Letter
 from flyq.model.errors import UsageError
 from flyq.records.message import Message
 

@@ -7,8 +7,8 @@ import json
 import pytest
 from msgspec.structs import astuple
 
-from flyq.cli.admin.apply.file import entry_name, parse_state, state_document, toml_text
-from flyq.cli.common.yaml_documents import yaml_text
+from flyq.apply.file import entry_name, parse_state, state_document, toml_text
+from flyq.apply.yaml_documents import yaml_text
 from flyq.model.inputs.typed_names import as_typed
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.security import AclInfo, QuotaInfo

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import astuple
 
-from flyq.cli.admin.apply.file import TopicEntry, parse_state, state_document, toml_text
-from flyq.cli.common.yaml_documents import yaml_text
+from flyq.apply.file import TopicEntry, parse_state, state_document, toml_text
+from flyq.apply.yaml_documents import yaml_text
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import AclInfo, Change, QuotaInfo, UserChange

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from msgspec.structs import astuple
 
 from flyq.app.config import parse_toml_document
-from flyq.cli.admin.apply import schema_entries
-from flyq.cli.common.yaml_documents import YAML_SUFFIXES, parse_yaml, require_yaml_value
+from flyq.apply import schema_entries
+from flyq.apply.yaml_documents import YAML_SUFFIXES, parse_yaml, require_yaml_value
 from flyq.kafka.config_names import BROKER, FLYQ_KEYS
 from flyq.model.config_input import normalize_config, normalize_tiered
 from flyq.model.errors import ConfigError, FlyqError, UsageError

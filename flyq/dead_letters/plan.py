@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flyq.cli.dead_letters.replays import LetterSummary
 from flyq.client.records import OffsetAndMetadata
+from flyq.dead_letters.replays import LetterSummary
 from flyq.model.dead_letters import Settled
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition

@@ -7,10 +7,10 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from flyq.cli.admin.apply.diff import Plan, make_plan
-from flyq.cli.admin.apply.file import PRUNABLE_SECTIONS, Mistakes, parse_state, state_document
-from flyq.cli.admin.apply.managed import Managed
-from flyq.cli.admin.apply.totals import check_totals
+from flyq.apply.diff import Plan, make_plan
+from flyq.apply.file import PRUNABLE_SECTIONS, Mistakes, parse_state, state_document
+from flyq.apply.managed import Managed
+from flyq.apply.totals import check_totals
 from flyq.model.errors import UsageError
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import AclInfo, Change, QuotaInfo, UserChange

@@ -6,9 +6,9 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from flyq.cli.admin.apply.cluster_state import record_managed
-from flyq.cli.admin.apply.diff import Plan
-from flyq.cli.admin.apply.file import DesiredState, Mistakes, entry_name
+from flyq.apply.cluster_state import record_managed
+from flyq.apply.diff import Plan
+from flyq.apply.file import DesiredState, Mistakes, entry_name
 from flyq.model.errors import FlyqError
 from flyq.model.limits import MAX_ACLS_PER_COMMAND
 from flyq.model.security import user_principal

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.dead_letters.letter import Letter
-from flyq.cli.dead_letters.plan import PartitionPlan
-from flyq.cli.dead_letters.replays import LetterSummary, needing_content
 from flyq.client.consumer.bounded import BoundedRead, current_ends
 from flyq.client.records import ConsumerRecord
+from flyq.dead_letters.letter import Letter
+from flyq.dead_letters.plan import PartitionPlan
+from flyq.dead_letters.replays import LetterSummary, needing_content
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled, fingerprint
 from flyq.model.errors import OffsetOutOfRange, UnknownGroup, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from flyq.cli.admin.apply.file import DesiredState
-from flyq.cli.admin.apply.managed import Managed
+from flyq.apply.file import DesiredState
+from flyq.apply.managed import Managed
 from flyq.client.bulk.remote import Remote
 from flyq.model.errors import NotAuthorized
 from flyq.model.limits import MAX_MANAGED_KEYS_PER_COMMAND

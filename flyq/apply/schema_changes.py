@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
-from flyq.cli.admin.apply.diff import ALTER, CREATE, Change
-from flyq.cli.admin.apply.file import Mistakes, entry_name
-from flyq.cli.admin.apply.schema_entries import CURRENT, SchemaEntry, schemas_document
+from flyq.apply.diff import ALTER, CREATE, Change
+from flyq.apply.file import Mistakes, entry_name
+from flyq.apply.schema_entries import CURRENT, SchemaEntry, schemas_document
 from flyq.client.schemas.subjects import Registered, Subjects
 from flyq.model.errors import FlyqError, UsageError
 from flyq.schema.definition import Compatibility, Definition, Reference

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple, TypeAlias
 
-from flyq.cli.dead_letters.letter import Letter, own_headers
-from flyq.cli.dead_letters.plan import PartitionPlan
-from flyq.cli.dead_letters.reading import LetterReader
-from flyq.cli.dead_letters.replays import Destination, Replay, failed_groups, plan_replays
 from flyq.client.records import OffsetAndMetadata
+from flyq.dead_letters.letter import Letter, own_headers
+from flyq.dead_letters.plan import PartitionPlan
+from flyq.dead_letters.reading import LetterReader
+from flyq.dead_letters.replays import Destination, Replay, failed_groups, plan_replays
 from flyq.host.clock import SystemClock
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, replay_headers
 from flyq.model.errors import FencedProducer, FlyqError

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from flyq.cli.dead_letters.plan import PartitionPlan
+from flyq.dead_letters.plan import PartitionPlan
 from flyq.model.dead_letters import Settled, decode_settled
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import astuple
 
+from flyq.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
+from flyq.apply.managed import Entry
 from flyq.backup.restoring.set_aside import is_kept_copy
-from flyq.cli.admin.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
-from flyq.cli.admin.apply.managed import Entry
 from flyq.model.inputs.typed_names import as_typed
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import UserChange

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Set
 
 from msgspec.structs import astuple
 
-from flyq.cli.admin.apply.file import DesiredState
+from flyq.apply.file import DesiredState
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.managed import KEY_BYTES
 from flyq.model.retention_changes import RETENTION_KEYS

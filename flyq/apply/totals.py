@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from itertools import accumulate
 
-from flyq.cli.admin.apply.diff import CREATE, DELETE, Plan
-from flyq.cli.admin.apply.file import Mistakes
+from flyq.apply.diff import CREATE, DELETE, Plan
+from flyq.apply.file import Mistakes
 from flyq.model.limits import MAX_ACLS, MAX_ACLS_PER_COMMAND, MAX_PARTITIONS_PER_CLUSTER, MAX_QUOTAS, MAX_USERS
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.quota_subjects import split_subject

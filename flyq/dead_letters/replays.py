@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from flyq.cli.dead_letters.letter import Letter
+from flyq.dead_letters.letter import Letter
 from flyq.model.dead_letters import fingerprint
 
 
