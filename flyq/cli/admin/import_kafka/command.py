@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.admin.import_lost import finish_without_source
-from flyq.cli.admin.import_output import WHOLE_RUN, exit_code_after, print_messages, print_tables, report_fields
+from flyq.cli.admin.import_kafka.output import WHOLE_RUN, exit_code_after, print_messages, print_tables, report_fields
+from flyq.cli.admin.import_kafka.source_lost import finish_without_source
 from flyq.cli.common.documents import read_file
 from flyq.cli.common.options import (
     change_options,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.cli.admin.import_output import (
+from flyq.cli.admin.import_kafka.output import (
     WHOLE_RUN,
     exit_code_after,
     print_messages,

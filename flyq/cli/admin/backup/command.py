@@ -27,7 +27,7 @@ from flyq.backup.restoring.fallback import fallback_advice
 from flyq.backup.restoring.plan import RestoreOptions, RestorePlan, TopicPlan
 from flyq.backup.restoring.steps import Choice, Reporter, announcement, open_restore, store_request
 from flyq.backup.retention import Retention, as_options
-from flyq.cli.admin.backup_compare import compare
+from flyq.cli.admin.backup.compare import compare
 from flyq.cli.common.options import (
     confirm,
     dry_run_option,

@@ -1,0 +1,1 @@
+"""`flyq admin backup`: the options and output for `flyq.backup`. Start with `command.py`."""

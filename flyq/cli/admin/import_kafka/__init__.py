@@ -1,0 +1,1 @@
+"""`flyq admin import-kafka`: the options and output for `flyq.kafka_import`. Start with `command.py`."""
