@@ -110,7 +110,7 @@ class LetterReader:
     ) -> AsyncIterator[ConsumerRecord]:
         """Yield the committed records from `start` to `end` (exclusive), skipping those that are deleted meanwhile.
 
-        Raises `FlyqError` if `tp` is unavailable. With `strict`, for letters that are already selected, so does a deletion.
+        Raises `FlyqError` if `tp` is unavailable. With `strict`, for selected letters, so does a deletion.
         """
         if start >= end:
             return

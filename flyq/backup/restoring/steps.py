@@ -19,7 +19,8 @@ from flyq.backup.restoring.fallback import fallback_advice
 from flyq.backup.restoring.plan import RestoreOptions, RestorePlan
 from flyq.backup.restoring.schemas import plan_schemas, select_schemas
 from flyq.backup.restoring.survey import is_started, plan_restore
-from flyq.client.bulk.remote import ClientLike, Remote
+from flyq.client.bulk.remote import Remote
+from flyq.client.cluster.client_like import ClientLike
 from flyq.client.cluster.cluster import Cluster
 from flyq.host.clock import SystemClock
 from flyq.model.errors import CorruptState, FlyqError, UnknownTopic, UsageError

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol, TypeVar, cast
+from typing import TypeVar, cast
 
 import msgspec
 
 from flyq.client.bulk.disk_space import free_bytes
 from flyq.client.bulk.transfers import TransferProgress, UploadWindow
+from flyq.client.cluster.client_like import ClientLike
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
@@ -42,12 +43,6 @@ PartitionResponse = TypeVar("PartitionResponse", bound=PartitionResult)
 
 _BROKER_SECONDS = 5.0
 """How long a backup waits for a broker that it does not need."""
-
-
-class ClientLike(Protocol):
-    """`flyq.Client`, which imports this package."""
-
-    def _require_open_cluster(self) -> Cluster: ...
 
 
 class Remote:

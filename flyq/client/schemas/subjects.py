@@ -19,7 +19,7 @@ from flyq.model.messages.registry import (
 from flyq.schema.definition import Compatibility, Definition, Reference, SchemaType
 
 if TYPE_CHECKING:
-    from flyq.client.admin.client import AdminClient
+    from flyq.client.cluster.client_like import ClientLike
 
 
 class Registered(msgspec.Struct, frozen=True):
@@ -37,7 +37,7 @@ class Registered(msgspec.Struct, frozen=True):
 class Subjects:
     """The registry of a client's brokers. Its methods raise the errors of `Registry.request`."""
 
-    def __init__(self, client: AdminClient) -> None:
+    def __init__(self, client: ClientLike) -> None:
         from flyq.client.schemas.registry import registry_of, schema_body
 
         self._request, self._body = registry_of(client._require_open_cluster()).request, schema_body
