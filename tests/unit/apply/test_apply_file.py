@@ -16,7 +16,7 @@ from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import AclInfo, Change, QuotaInfo, UserChange
 from flyq.model.security import Acl, Operation, ResourceKind
 
-GUIDE = Path(__file__).parents[5] / "docs" / "reference" / "apply.md"
+GUIDE = Path(__file__).parents[3] / "docs" / "reference" / "apply.md"
 ACL = '[[acls]]\nprincipal = "User:a"\n'
 
 
