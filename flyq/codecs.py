@@ -229,7 +229,7 @@ def schema(
     """
     from flyq.schema import models
     from flyq.schema.codec import own_schema
-    from flyq.schema.formats.parsing import missing_extra
+    from flyq.schema.formats.base import missing_extra
     from flyq.schema.model_classes import is_message_class
 
     try:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 _KNOWN_PACKAGES = sys.stdlib_module_names | {
     "flyq", "flyq_core__mypyc", "cbor2", "click", "cramjam", "cronsim", "cython_runtime", "fastcrc", "msgspec",
     "rich", "typing_extensions", "uvloop", "webencodings", "__mp_main__", "_missing_stdlib_info",
+    "avro", "fastavro", "jsonschema_rs",
 }  # fmt: skip
 """None of these relies on a finalizer at exit. A package that is missing here only makes the exit slower."""
 _KNOWN_PREFIXES = ("_cython_", "_sysconfigdata_")

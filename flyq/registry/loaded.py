@@ -12,7 +12,7 @@ from flyq.model.errors import FlyqError, InvalidSchema, SchemaMismatch, UsageErr
 from flyq.model.limits import KIB, MIB
 from flyq.registry.jobs import MAX_RESULT_BYTES, RESPONSE_BYTES, Action, Item
 from flyq.schema.definition import Definition
-from flyq.schema.formats.parsing import missing_extra
+from flyq.schema.formats.base import missing_extra
 from flyq.schema.payloads.base import Payloads
 from flyq.schema.payloads.loading import load
 

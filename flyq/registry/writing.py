@@ -108,6 +108,7 @@ class FieldWriter:
         self.field, self.subject = field, subject
         self._catalog, self._codec, self._option, self._message = catalog, codec, option, message
         self._matches: dict[tuple[str, bytes], Schema] = {}
+        self._latest: Schema | None = None
         if message and codec == RAW:
             raise UsageError(f"a Protobuf message cannot be chosen with {option}{RAW}")
         if (codec == SCHEMA or message) and not subject.ids:
@@ -121,18 +122,18 @@ class FieldWriter:
 
     def latest(self) -> Schema:
         """Return the schema with which it `encodes`. Raises `UsageError` if that has no messages to choose from."""
-        schema = schema_of(self._catalog, self.subject.ids[0])
-        if self._message and schema.definition.type is not SchemaType.PROTOBUF:
-            kind = schema.definition.type
+        if self._latest is None:
+            self._latest = schema_of(self._catalog, self.subject.ids[0])
+        if self._message and (kind := self._latest.definition.type) is not SchemaType.PROTOBUF:
             raise UsageError(f"a message is for Protobuf, but subject {self.subject.name} has the type {kind}")
-        return schema
+        return self._latest
 
     def write(
         self, data: bytes | None, headers: Headers, note: Note = NO_NOTE, *, is_tombstone: bool = False
     ) -> bytes | None:
         """Return the bytes to store. Raises `UsageError` with a text that follows the record's number."""
         try:
-            return self._write(data, framing.header_prefix(headers, self.field), note, is_tombstone)
+            return self._write(data, framing.header_prefix(headers, self.field) if headers else b"", note, is_tombstone)
         except FlyqError as error:
             if error.retriable:
                 raise

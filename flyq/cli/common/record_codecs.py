@@ -17,6 +17,7 @@ from flyq.client.decoder_outages import unavailable_schema
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Access, Deserializer, RecordDeserializer, schemas_of
 from flyq.codecs import SchemaCodec, schema
+from flyq.host.collector import collector_paused
 from flyq.model.errors import FlyqError, NotRegistered, UndecodableRecord, UsageError
 from flyq.model.inputs.escapes import escape_json
 from flyq.registry.copies import FIELDS, digest, fingerprint, is_key
@@ -75,11 +76,14 @@ class RecordCodecs:
     async def prepare(self, cluster: Cluster, records: Sequence[ConsumerRecord]) -> None:
         """Decode what needs a registry. Until the next call, the other methods accept only these records."""
         self._prepared = {}
+        seconds = 0 if self._falls_back else cluster.settings.request_timeout_ms / 1000
         for record in records:
             for field in (*self._with_schemas, *self.automatic):
-                if (deserializer := self._schema_deserializer(cluster, record, field)) is None:
+                prefix = _prefix(record, field)
+                if field not in self.chosen and (not prefix or prefix in self._unknown_ids):
                     continue
-                seconds = 0 if self._falls_back else cluster.settings.request_timeout_ms / 1000
+                if (deserializer := self._deserializers.get(field) or self._new_deserializer(cluster, field)) is None:
+                    continue
                 try:
                     self._prepared[id(record), field] = await deserializer.deserialize_waiting(record, seconds)
                 except UndecodableRecord as error:
@@ -88,10 +92,7 @@ class RecordCodecs:
                         if error.retry_after is not None and not self._falls_back:
                             return  # the command ends at this record
                 else:
-                    if (
-                        field in self._with_own_registry
-                        and (prefix := _prefix(record, field)) not in self._fingerprints
-                    ):
+                    if prefix not in self._fingerprints and field in self._with_own_registry:
                         await self._add_fingerprint(cluster, prefix)
 
     async def _add_fingerprint(self, cluster: Cluster, prefix: bytes) -> None:
@@ -102,16 +103,13 @@ class RecordCodecs:
                 raise
             self._fingerprints[prefix] = ""
 
-    def _schema_deserializer(self, cluster: Cluster, record: ConsumerRecord, field: str) -> RecordDeserializer | None:
-        if field not in self.chosen and (not (prefix := _prefix(record, field)) or prefix in self._unknown_ids):
+    def _new_deserializer(self, cluster: Cluster, field: str) -> RecordDeserializer | None:
+        try:
+            codec = self.chosen.get(field) or _json_codec()
+        except UsageError as error:
+            self._give_up(field, error.message)
             return None
-        if field not in self._deserializers:
-            try:
-                codec = self.chosen.get(field) or _json_codec()
-            except UsageError as error:
-                self._give_up(field, error.message)
-                return None
-            self._deserializers[field] = _for_field(field, codec, lambda: schemas_of(cluster))
+        self._deserializers[field] = _for_field(field, codec, lambda: schemas_of(cluster))
         return self._deserializers[field]
 
     def _leaves_as_bytes(self, error: UndecodableRecord) -> bool:
@@ -146,17 +144,13 @@ class RecordCodecs:
         try:
             if isinstance(decoded, UndecodableRecord):
                 raise decoded
-            data = self._schema_json(record, field).text if self.chosen.get(field) is None else self._own(record, field)
+            data: bytes = getattr(decoded, field).text if self.chosen.get(field) is None else self._own(record, field)
         except UndecodableRecord as error:
             if not self._falls_back:
                 raise
             note(f"flyq: warning: {error.message}; printing its bytes")
             return None
         return escape_json(data.decode()).encode() if terminal else data
-
-    def _schema_json(self, record: ConsumerRecord, field: str) -> SchemaJson:
-        found: SchemaJson = getattr(self._prepared[id(record), field], field)
-        return found
 
     def _own(self, record: ConsumerRecord, field: str) -> bytes:
         """Decode a field with the user's codec."""
@@ -168,7 +162,8 @@ class RecordCodecs:
         """An automatic key matches by its bytes, or by what they stand for. Raises `UndecodableRecord`."""
         if record.key == typed or (decoded := self.json(record, "key")) is None:
             return record.key == typed
-        return self._schema_json(record, "key").is_key(typed) or is_key(decoded, typed)
+        key: SchemaJson = self._prepared[id(record), "key"].key
+        return key.is_key(typed) or is_key(decoded, typed)
 
     def document(self, record: ConsumerRecord) -> dict[str, Any]:
         """Return the fields to add to a record's JSON form. Raises `UndecodableRecord`."""
@@ -195,8 +190,9 @@ def _prefix(record: ConsumerRecord, field: str) -> bytes:
 
 
 def _json_codec() -> SchemaCodec[SchemaJson]:
-    schema()  # raises `UsageError` without the `schema` extra
-    from flyq.cli.common.schema_json import json_codec
+    with collector_paused():
+        schema()  # raises `UsageError` without the `schema` extra
+        from flyq.cli.common.schema_json import json_codec
 
     return json_codec()
 

@@ -68,7 +68,8 @@ def formatter(text: str, *, terminal: bool = False, codecs: RecordCodecs | None 
     if text == "value":
         if tokens is _TOKENS:
             return lambda record: (record.value or b"") + b"\n"
-        text = "%v\\n"
+        printed = tokens["v"]
+        return lambda record: printed(record) + b"\n"
     if text == "json":
         return lambda record: json_line(record_document(record), terminal=terminal)
     if "%" not in text:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from flyq.cli.common.record_codecs import RecordCodecs
 from flyq.cli.common.record_format import BlockFormatter, Formatter, block_formatter, formatter, record_document
 from flyq.client.records import ConsumerRecord
-from flyq.groups.offset_records import OffsetRecord, decode_offset_record
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model.errors import CorruptBatch
 from flyq.model.inputs.escapes import json_line
@@ -18,6 +17,7 @@ from flyq.registry.copies import FIELDS
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
+    from flyq.groups.offset_records import OffsetRecord
 
 
 class RecordPrinter:
@@ -97,6 +97,8 @@ def stdout_printer(form: str | None, codecs: RecordCodecs) -> RecordPrinter:
 
 def decoded(record: ConsumerRecord) -> OffsetRecord | None:
     """Decode an offset record, or return None for an unknown format, such as that of a newer FlyQ."""
+    from flyq.groups.offset_records import decode_offset_record  # it loads much of the broker's metadata code
+
     try:
         return decode_offset_record(record.key, record.value, record.offset)
     except CorruptBatch:

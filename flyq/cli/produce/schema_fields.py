@@ -48,15 +48,21 @@ class BlockEncoder:
         if not (self.encodes or block.notes):
             return block, None
         records: list[Message] = []
-        for index, record in enumerate(block.records):
-            message = Message(record) if type(record) is bytes else record
-            try:
-                records.append(await self._schemas.run(partial(self._encode, message, block.notes.get(index, {}))))
-            except UsageError as error:
-                partitions = {at: partition for at, partition in block.partitions.items() if at < index}
-                failure = UsageError(f"{unit} {block.lines[index]} {error.message}")
-                return Block(records, block.lines[:index], partitions), failure
+        try:
+            await self._schemas.run(partial(self._encode_rest, block, records))
+        except UsageError as error:
+            index = len(records)
+            partitions = {at: partition for at, partition in block.partitions.items() if at < index}
+            failure = UsageError(f"{unit} {block.lines[index]} {error.message}")
+            return Block(records, block.lines[:index], partitions), failure
         return Block(records, block.lines, block.partitions), None
+
+    def _encode_rest(self, block: Block, records: list[Message]) -> None:
+        """Append the records that `records` lacks, so that a call after a schema's lookup continues."""
+        for index in range(len(records), len(block.records)):
+            record = block.records[index]
+            message = Message(record) if type(record) is bytes else record
+            records.append(self._encode(message, block.notes.get(index, {})))
 
     def _encode(self, message: Message, notes: Mapping[str, Note]) -> Message:
         headers = cast("Headers", message.headers or ())  # the parsers return pairs of bytes

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import cached_property
+from types import ModuleType
 from typing import Any, Self
 
 import fastavro
@@ -10,8 +11,8 @@ from fastavro.schema import SchemaParseException, UnknownType
 
 from flyq.model.errors import InvalidSchema
 from flyq.schema.definition import Definition
-from flyq.schema.formats import avro_changes, avro_spelling
-from flyq.schema.formats.base import ParsedSchema, cause, compact_json, digest, load_json
+from flyq.schema.formats import avro_spelling
+from flyq.schema.formats.base import ParsedSchema, cause, compact_json, digest, load_json, missing_extra
 
 _MALFORMED = (SchemaParseException, LookupError, TypeError, ValueError, AttributeError)  # fastavro assumes the shape
 
@@ -42,14 +43,24 @@ class AvroSchema(ParsedSchema):
 
     def check_new(self) -> None:
         _parse(self._document, {}, check_defaults=True)
-        avro_changes.load(self._document, check_names=True)
+        _changes().load(self._document, check_names=True)
 
     def problems_reading(self, writer: Self) -> list[str]:
-        return avro_changes.problems(self._comparable, writer._comparable)
+        problems: list[str] = _changes().problems(self._comparable, writer._comparable)
+        return problems
 
     @cached_property
     def _comparable(self) -> Any:
-        return avro_changes.load(self._document)
+        return _changes().load(self._document)
+
+
+def _changes() -> ModuleType:
+    """Import the `avro` library, which readers and writers do not need."""
+    try:
+        from flyq.schema.formats import avro_changes
+    except ImportError as error:
+        raise missing_extra(error) from None
+    return avro_changes
 
 
 def _load(text: str, what: str) -> Any:

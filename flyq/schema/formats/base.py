@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import msgspec
 
-from flyq.model.errors import InvalidSchema
+from flyq.model.errors import InvalidSchema, UsageError
 from flyq.model.limits import MAX_SCHEMA_DEPTH
 
 _MAX_CAUSE_LENGTH = 500
@@ -80,6 +80,11 @@ def compact_json(text: str) -> str:
 def digest(*parts: Any) -> str:
     """Return a digest of JSON values that does not depend on the order of their keys."""
     return hashlib.sha256(msgspec.json.encode(parts, order="sorted")).hexdigest()
+
+
+def missing_extra(error: ImportError) -> UsageError:
+    """Return the error for a library of the `schema` extra that cannot be imported."""
+    return UsageError(f"schemas need FlyQ's schema extra; install FlyQ with [schema] after its name or path ({error})")
 
 
 def cause(error: BaseException) -> str:

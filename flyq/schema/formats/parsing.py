@@ -4,17 +4,12 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from flyq.model.errors import InvalidSchema, UsageError
+from flyq.model.errors import InvalidSchema
 from flyq.model.limits import MAX_SCHEMA_BYTES, MAX_SCHEMA_IMPORTS
 from flyq.schema.definition import Definition, SchemaType
-from flyq.schema.formats.base import ParsedSchema
+from flyq.schema.formats.base import ParsedSchema, missing_extra
 
 _CACHED_SCHEMAS = 128
-
-
-def missing_extra(error: ImportError) -> UsageError:
-    """Return the error for a library of the `schema` extra that cannot be imported."""
-    return UsageError(f"schemas need FlyQ's schema extra; install FlyQ with [schema] after its name or path ({error})")
 
 
 @lru_cache(maxsize=_CACHED_SCHEMAS)

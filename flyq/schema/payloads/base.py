@@ -50,7 +50,7 @@ class Payloads(ABC):
     def from_json_text(self, text: bytes) -> bytes:
         """Return the payload, without a prefix. Only a field whose type is a float rounds its number."""
         try:
-            document = json_text.decode_exactly(text)
+            document = self._parse_json(text)
         except Exception as error:
             raise _mismatch("it is not JSON", error) from None
         try:
@@ -77,6 +77,9 @@ class Payloads(ABC):
 
     def _to_json_text(self, payload: bytes) -> bytes:
         return json_text.encode(self._to_json(payload, Form.JSON))
+
+    def _parse_json(self, text: bytes) -> Any:
+        return json_text.decode_exactly(text)
 
     def _from_json_text(self, text: bytes, document: Any) -> bytes:
         return self._from_json(document)

@@ -38,7 +38,9 @@ class JsonPayloads(Payloads):
             raise
 
     def validated(self, payload: bytes) -> bytes:
-        document = json_text.decode(payload)
+        return self._checked(payload, json_text.decode(payload))
+
+    def _checked(self, payload: bytes, document: Any) -> bytes:
         if type(document) in (dict, list) and payload.count(b"[") + payload.count(b"{") > _MAX_NESTING:
             _check_nesting(document)
         if self._schema is not None and not (validator := self._schema.validator).is_valid(document):
@@ -56,8 +58,11 @@ class JsonPayloads(Payloads):
     def _from_json(self, document: Any) -> bytes:
         return self.validated(json_text.encode(document))
 
+    def _parse_json(self, text: bytes) -> Any:
+        return json_text.decode(text)
+
     def _from_json_text(self, text: bytes, document: Any) -> bytes:
-        return self.validated(json_text.compact(text))
+        return self._checked(json_text.compact(text), document)
 
 
 def _check_nesting(document: Any) -> None:

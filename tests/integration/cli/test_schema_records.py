@@ -93,6 +93,16 @@ def test_a_search_finds_framed_json_and_reports_what_it_cannot_decode(flyq, addr
     assert out == b'{"id":42}\n' and err.count("flyq: warning: the lookup by json:id may miss records") == 1
 
 
+def test_a_schema_that_is_fetched_within_the_input_repeats_no_record(flyq, topic, register):
+    register()
+    flyq("produce", topic, "-p", 0, '{"id": 1}')
+    old = flyq("consume", topic, *ALL, "-f", "json").out
+    register(text=json.dumps(AVRO | {"fields": [*AVRO["fields"], {"name": "size", "type": "long", "default": 0}]}))
+    new = json.dumps({"partition": 0, "value": '{"id": 2}'}).encode() + b"\n"
+    assert flyq("produce", topic, "-p", 0, "-f", "json", stdin=new + old + new)[0] == 0
+    assert [json.loads(line)["id"] for line in flyq("consume", topic, *ALL).out.splitlines()] == [1, 2, 1, 2]
+
+
 def test_a_command_without_framed_records_imports_no_library(flyq, topic, shell):
     flyq("produce", topic, "plain")
     command = [sys.executable, "-X", "importtime", "-m", "flyq", "consume", topic, *ALL]

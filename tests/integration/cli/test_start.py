@@ -92,6 +92,17 @@ def test_a_command_collects_while_it_runs_but_not_at_exit(python):
     assert state["frozen"]
 
 
+def test_decoding_avro_imports_only_what_reads_it_and_skips_the_last_collection(python, address):
+    with flyq.sync.connect(address) as client:
+        client.admin.create_topics({"numbers": {}})
+        with client.producer(value_serializer=flyq.codecs.schema(format="avro", definition='"long"')) as producer:
+            producer.send("numbers", 7)
+    state = python("-m", "flyq", "consume", "numbers", "-o", "start", "-n", "1")
+    assert state["output"] == "7\n"
+    assert not {"avro", "flyq.metadata.image.image"} & set(state["modules"])
+    assert state["frozen"]
+
+
 def test_the_objects_of_a_codec_are_finalized(python):
     python("-m", "flyq", "admin", "topics", "create", "events")
     assert "finalized" in python("-m", "flyq", "tail", "events", "--value-codec", "application:decode")["output"]

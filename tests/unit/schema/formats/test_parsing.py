@@ -217,6 +217,14 @@ def test_a_missing_library_names_the_extra(monkeypatch):
         parse(Definition(AVRO, record("NeverParsedBefore")))
 
 
+def test_only_checks_need_the_avro_library(monkeypatch):
+    monkeypatch.delattr("flyq.schema.formats.avro_changes", raising=False)
+    monkeypatch.setitem(sys.modules, "flyq.schema.formats.avro_changes", None)
+    schema = parse(Definition(AVRO, record("NeverCheckedBefore")))
+    with pytest.raises(UsageError, match=r"\[schema\]"):
+        schema.check_new()
+
+
 @pytest.mark.parametrize("line_end", ["\r", "\r\n"])
 def test_a_protobuf_comment_ends_at_any_line_end(line_end):
     text = PROTO3 + "// An order\nmessage Order {}\n"
