@@ -7,17 +7,19 @@ import asyncio
 import signal
 import tempfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
 import flyq
-from bench.flyq_cluster import running_cluster
+from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.headline.command import positive
 from bench.options import Options
 from bench.table import format_number, text_table
-from bench.uses import commands, frames, outbox
+from bench.uses import commands, frames, outbox, schemas
 from bench.uses.row import Programs, Setup, milliseconds
+from bench.uses.schema_orders import OverlappingOrder, TaggedOrder, UntaggedOrder
 
 HEADER = ("Row", "ms", "Compared with", "ms", "Ratio", "Target")
 
@@ -32,13 +34,24 @@ ROWS = {
     "outbox": Row(outbox.backlog, "select, produce and delete", 3.5),
     "describe": Row(commands.describe_topics, "--format json", 1.2),
     "polars": Row(frames.avro_into_polars, "read_avro of one known schema", 1.2),
+    "send-avro-tagged": Row(partial(schemas.send, TaggedOrder, "avro"), "confluent-kafka's serializer", 1.3),
+    "send-avro-untagged": Row(partial(schemas.send, UntaggedOrder, "avro"), "confluent-kafka's serializer", 1.3),
+    "send-avro-overlapping": Row(partial(schemas.send, OverlappingOrder, "avro"), "confluent-kafka's serializer", 1.3),
+    "send-json-tagged": Row(partial(schemas.send, TaggedOrder, "json"), "dumping and validating", 1.3),
+    "send-json-untagged": Row(partial(schemas.send, UntaggedOrder, "json"), "dumping and validating", 1.3),
+    "send-json-overlapping": Row(partial(schemas.send, OverlappingOrder, "json"), "dumping and validating", 1.3),
+    "consume-avro": Row(partial(schemas.consume, "avro"), "a script", 2),
+    "consume-json": Row(partial(schemas.consume, "json"), "a script", 2),
+    "produce-avro": Row(partial(schemas.produce, "avro"), "a script", 1.4),
+    "produce-json": Row(partial(schemas.produce, "json"), "a script", 1.4),
+    "consume-one": Row(schemas.consume_one, "a script with confluent-kafka", 2.5),
 }
 
 
-def measure_row(name: str, options: argparse.Namespace, directory: Path, address: str, broker: int) -> tuple[str, ...]:
-    row = ROWS[name]
-    with flyq.sync.connect(address) as client:
-        programs = row.build(Setup(client, address, directory, options.scale))
+def measure_row(name: str, options: argparse.Namespace, cluster: FlyqCluster) -> tuple[str, ...]:
+    row, broker = ROWS[name], cluster.pids[0]
+    with flyq.sync.connect(cluster.address) as client:
+        programs = row.build(Setup(client, cluster.address, cluster.kafka_address, cluster.directory, options.scale))
         pair = programs.use, programs.by_hand
         turns = [[milliseconds(programs, each, broker) for each in pair] for _ in range(options.turns)]
     cost, bound = (format_number(median(column)) for column in zip(*turns, strict=True))
@@ -47,8 +60,8 @@ def measure_row(name: str, options: argparse.Namespace, directory: Path, address
 
 async def measure(name: str, options: argparse.Namespace, directory: Path) -> tuple[str, ...]:
     """Measure a row on a new broker, so that it does not pay for the topics of another."""
-    async with running_cluster(Options(directory)) as cluster:
-        return await asyncio.to_thread(measure_row, name, options, cluster.directory, cluster.address, cluster.pids[0])
+    async with running_cluster(Options(directory, kafka_listener=True)) as cluster:
+        return await asyncio.to_thread(measure_row, name, options, cluster)
 
 
 def main() -> None:

@@ -16,6 +16,7 @@ from flyq.sync import Client
 class Setup(NamedTuple):
     client: Client
     address: str
+    kafka_address: str
     directory: Path
     scale: float
 
