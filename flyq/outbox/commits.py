@@ -123,14 +123,22 @@ def has_flush_started_writing(session: Session) -> bool:
 
 def connections_with_data(session: Session) -> set[sa.Connection]:
     """Return the connections that have written, as far as is known. This may query their databases."""
-    root, work = _root(session), _all_work(session)
+    ask_about_earlier_writes(session)
+    work = _all_work(session)
+    return work.written | work.probably_written
+
+
+def ask_about_earlier_writes(session: Session) -> None:
+    """Query the databases of the connections that were in use before they were watched, once for each."""
+    if not (root := _root(session)).unasked:
+        return
+    work = _all_work(session)
     unasked, root.unasked = root.unasked - work.written - work.probably_written - work.rows.keys(), set()
     reported = {
         connection for connection in unasked if not connection.invalidated and evidence.reports_writes(connection)
     }
     if transaction := session.get_transaction():
         _work.setdefault(transaction, _Work()).probably_written |= reported
-    return work.written | work.probably_written | reported
 
 
 def written_in_innermost(session: Session) -> set[sa.Connection]:
@@ -179,12 +187,16 @@ def _open_transactions(session: Session) -> Iterator[SessionTransaction]:
 
 def _root(session: Session) -> _Root:
     transaction = session.get_transaction()
-    return _Root() if transaction is None else _roots.setdefault(transaction, _Root())
+    if transaction is None:
+        return _Root()
+    return _roots.get(transaction) or _roots.setdefault(transaction, _Root())
 
 
 def _current_work(session: Session) -> _Work:
     transaction = innermost(session)
-    return _Work() if transaction is None else _work.setdefault(transaction, _Work())
+    if transaction is None:
+        return _Work()
+    return _work.get(transaction) or _work.setdefault(transaction, _Work())
 
 
 def _all_work(session: Session) -> _Work:

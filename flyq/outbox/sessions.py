@@ -72,7 +72,7 @@ def _write_waiting_rows(session: Session, _flush: object = None) -> None:
 
 
 def _write(session: Session, table: sa.Table, columns: dict[str, Any]) -> None:
-    commits.connections_with_data(session)  # after the row, a database cannot tell whether there is data too
+    commits.ask_about_earlier_writes(session)  # after the row, a database cannot tell whether there is data too
     bind = _bind(session, table)
     connection = _connection(session, bind)
     require_transaction(connection)
