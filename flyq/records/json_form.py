@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -44,24 +43,31 @@ class _Base64(msgspec.Struct, forbid_unknown_fields=True):
     base64: str
 
 
+_BASE64 = msgspec.json.Decoder(_Base64)
+_PAIRS = json.JSONDecoder(object_pairs_hook=list, parse_int=str)
+"""With these options, `json.loads` would build a decoder for each call."""
+
+
 def bytes_from_raw_json(name: str, raw: msgspec.Raw) -> bytes | None:
     """Like `bytes_from_json`, but return JSON other than text, null or `{"base64": ...}` exactly as it was written.
 
     Besides `UsageError`, this raises `msgspec.DecodeError` or `UnicodeDecodeError` if `raw` is malformed.
     """
-    first = memoryview(raw)[0]
-    if first in b'"n':
-        return bytes_from_json(name, msgspec.json.decode(raw))
-    if first in b"{":
-        with suppress(msgspec.ValidationError):
-            return bytes_from_json(name, {"base64": msgspec.json.decode(raw, type=_Base64).base64})
-    str(raw, "utf-8")  # raises if `raw` is not UTF-8, which msgspec does not check for `Raw` values
-    return bytes(raw)
+    data = bytes(raw)
+    if data[0] in b'"n':
+        return bytes_from_json(name, msgspec.json.decode(data))
+    if data[0] in b"{":
+        try:
+            return bytes_from_json(name, {"base64": _BASE64.decode(data).base64})
+        except msgspec.ValidationError:
+            pass
+    data.decode()  # raises if `raw` is not UTF-8, which msgspec does not check for `Raw` values
+    return data
 
 
 def header_pairs(raw: msgspec.Raw, decoded: dict[str, msgspec.Raw]) -> list[tuple[str, msgspec.Raw]]:
     """Return the headers of a JSON object. Raises `UsageError` if decoding has dropped a repeated name."""
-    if len(json.loads(str(raw, "utf-8"), object_pairs_hook=list, parse_int=str)) > len(decoded):
+    if len(_PAIRS.raw_decode(str(raw, "utf-8"))[0]) > len(decoded):
         raise UsageError("headers repeat a name; write them as an array of [name, value] pairs")
     return list(decoded.items())
 
