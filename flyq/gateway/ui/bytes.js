@@ -94,11 +94,8 @@ export function asHex(bytes, maxBytes = 16 * 1024) {
     const hex = row.map((byte) => byte.toString(16).padStart(2, "0"));
     const left = hex.slice(0, 8).join(" ").padEnd(23);
     const right = hex.slice(8).join(" ").padEnd(23);
-    lines.push(
-      `${position.toString(16).padStart(6, "0")}  ${left}  ${right}  ${
-        row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "\u00b7")).join("")
-      }`,
-    );
+    const characters = row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "\u00b7")).join("");
+    lines.push(`${position.toString(16).padStart(6, "0")}  ${left}  ${right}  ${characters}`);
   }
   if (bytes.length > maxBytes) lines.push(`... ${bytes.length - maxBytes} more bytes`);
   return lines.join("\n");

@@ -22,15 +22,13 @@ export function flyq(name, topic, options = {}, ...more) {
     ...bootstrapOption(),
   ];
   const operands = [topic, ...more].map(quoted);
-  return [`flyq ${name}`, ...(topic.startsWith("-") ? [...flags, "--", ...operands] : [...operands, ...flags])].join(
-    " ",
-  );
+  const words = topic.startsWith("-") ? [...flags, "--", ...operands] : [...operands, ...flags];
+  return [`flyq ${name}`, ...words].join(" ");
 }
 
-const bootstrapOption =
-  () => (location.host === "localhost:7171" || location.host === "127.0.0.1:7171"
-    ? []
-    : [`-b ${quoted(location.host)}`]);
+const DEFAULT_HOSTS = ["localhost:7171", "127.0.0.1:7171"];
+
+const bootstrapOption = () => (DEFAULT_HOSTS.includes(location.host) ? [] : [`-b ${quoted(location.host)}`]);
 
 /** Build the command that aborts a transaction, from its percent-encoded ID. The CLI reads `\xNN` as a byte. */
 export function abortCommand(encodedId) {

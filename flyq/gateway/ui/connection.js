@@ -41,6 +41,7 @@ export function showAge(page) {
   const isUnreachable = lostAt !== null && Date.now() - lostAt > GRACE_MS;
   page.checkAge(isUnreachable);
   staleNotice.hidden = !page.isStale;
+  const lastUpdate = page.isStale && page.updatedAt ? `; the last update was at ${formatTime(page.updatedAt)}` : "";
   setChildren(
     staleNotice,
     page.isStale &&
@@ -48,9 +49,7 @@ export function showAge(page) {
         "p",
         { class: "notice bad", role: "alert" },
         isUnreachable && `The broker at ${location.host} is not responding. `,
-        `The current state is unknown${
-          page.updatedAt ? `; the last update was at ${formatTime(page.updatedAt)}` : ""
-        }.`,
+        `The current state is unknown${lastUpdate}.`,
         isUnreachable && otherDashboards(),
       ),
   );

@@ -13,11 +13,14 @@ const escapeCharacter = (char) => {
 /** Replace invisible characters with visible escapes. */
 export const visibleText = (text) => String(text).replace(INVISIBLE, escapeCharacter);
 
+const unescapeCharacter = (escape, code) => {
+  if (code) return String.fromCharCode(parseInt(code, 16));
+  return String.fromCharCode(escape === "\u2421" ? 0x7f : escape.charCodeAt(0) - 0x2400);
+};
+
 /** Undo `visibleText`, for text that was copied from the page. */
 export const storedText = (text) =>
-  text.replace(/[\u2400-\u241f\u2421]|\u27e8U\+([0-9A-F]{4})\u27e9/g, (escape, code) => (
-    String.fromCharCode(code ? parseInt(code, 16) : escape === "\u2421" ? 0x7f : escape.charCodeAt(0) - 0x2400)
-  ));
+  text.replace(/[\u2400-\u241f\u2421]|\u27e8U\+([0-9A-F]{4})\u27e9/g, unescapeCharacter);
 
 /** The elements that have a listener, or contain one that has. */
 const interactive = new WeakSet();
@@ -45,6 +48,12 @@ export function h(tag, props = {}, ...children) {
   }
   return appendChildren(element, children);
 }
+
+/** Create a paragraph of secondary text. */
+export const quiet = (...children) => h("p", { class: "quiet" }, children);
+
+/** Create a button, which does not submit its form. */
+export const button = (props, click, label) => h("button", { type: "button", ...props, on: { click } }, label);
 
 /** Let a name, such as a task's path, wrap after its dots and underscores. */
 export const breakable = (name) =>
@@ -86,7 +95,9 @@ function updateText(node, text) {
   node.replaceData(start, node.length - start - end, text.slice(start, text.length - end));
 }
 
-/** Make `elements` the children of `parent`. Moving one would drop its focus or selection, so the others move around it. */
+/**
+ * Make `elements` the children of `parent`. Moving one would drop its focus or selection, so the others move around it.
+ */
 export function arrange(parent, elements) {
   const keep = new Set(elements);
   for (const child of [...parent.children]) if (!keep.has(child)) child.remove();

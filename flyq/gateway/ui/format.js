@@ -57,3 +57,8 @@ export function formatTime(ms, { withMillis = false, full = false } = {}) {
 
 export const plural = (number, singular, pluralForm = `${singular}s`) =>
   `${count(number)} ${number === 1 ? singular : pluralForm}`;
+
+/** Count what a filter has left, as in "3 of 10 topics", or "10 topics" if it has left all. */
+export function filtered(shown, total, noun) {
+  return shown === total ? plural(total, noun) : `${count(shown)} of ${plural(total, noun)}`;
+}

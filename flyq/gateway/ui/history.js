@@ -76,7 +76,10 @@ export class History {
     this.times = [...this.slots.keys()].filter((at) => at <= complete).sort((a, b) => a - b);
   }
 
-  /** Estimate how far a broker's clock is ahead of this one. The estimate changes rarely, so that samples keep their slots. */
+  /**
+   * Estimate how far a broker's clock is ahead of this one. The estimate changes rarely, so that samples keep their
+   * slots.
+   */
   clockAheadMs({ broker_id: broker, samples }) {
     const measured = samples.at(-1).at_ms - Date.now();
     if (Math.abs(measured) < SKEW_MS) this.aheadMs.delete(broker);
@@ -89,9 +92,8 @@ export class History {
   /** Return a time series: the summed rate for a counter, or else the maximum over brokers. Null means no sample. */
   points(field, brokerId = null) {
     return this.times.map((at) => {
-      const samples = [...this.slots.get(at)].filter(([broker]) => brokerId === null || broker === brokerId).map((
-        [, sample],
-      ) => sample);
+      const entries = [...this.slots.get(at)].filter(([broker]) => brokerId === null || broker === brokerId);
+      const samples = entries.map(([, sample]) => sample);
       if (SUMMED.includes(field)) {
         return {
           at,

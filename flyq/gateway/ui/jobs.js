@@ -1,6 +1,6 @@
 // A queue's running, retrying and scheduled jobs.
 import { readable } from "./bytes.js";
-import { h, pageUrl, setChildren, visibleText } from "./dom.js";
+import { h, pageUrl, quiet, setChildren, visibleText } from "./dom.js";
 import { count, duration, plural } from "./format.js";
 import { errorNotice, state } from "./status.js";
 import { Table } from "./table.js";
@@ -79,22 +79,18 @@ export class JobList {
     this.node.hidden = false;
     this.table.setPartial(errors.length > 0);
     this.table.set(jobs);
+    const shown = `${this.name === "scheduled" ? "next" : "oldest"} ${jobs.length}`;
     setChildren(
       this.limits,
       errors.length > 0 && errorNotice(`${plural(errors.length, "partition")} could not be read: ${errors[0].reason}`),
-      total > jobs.length &&
-        h(
-          "p",
-          { class: "quiet" },
-          `The ${this.name === "scheduled" ? "next" : "oldest"} ${jobs.length} of ${count(total)} are shown.`,
-        ),
+      total > jobs.length && quiet(`The ${shown} of ${count(total)} are shown.`),
     );
-    const [oldest] = jobs;
-    const text = oldest &&
-      `${plural(total, "job")} ${this.name}${this.name === "running" ? `, the longest for ${age(oldest)}` : ""}`;
-    setChildren(
-      this.summary,
-      oldest && [state(this.name === "retrying" || isLong(oldest) ? "warn" : "off", text), " · "],
-    );
+    setChildren(this.summary, jobs.length > 0 && [this.badge(jobs[0], total), " · "]);
+  }
+
+  badge(oldest, total) {
+    const longest = this.name === "running" ? `, the longest for ${age(oldest)}` : "";
+    const kind = this.name === "retrying" || isLong(oldest) ? "warn" : "off";
+    return state(kind, `${plural(total, "job")} ${this.name}${longest}`);
   }
 }

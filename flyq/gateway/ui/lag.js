@@ -4,11 +4,10 @@ import { count, duration } from "./format.js";
 import { sparkline } from "./plot.js";
 import { state } from "./status.js";
 
+const STATE_KINDS = { stable: "ok", empty: "off", running: "off" };
+
 export const groupState = (name, members) =>
-  state(
-    name === "stable" ? "ok" : name === "empty" || name === "running" ? "off" : "warn",
-    name === "empty" && !members ? "no members" : name,
-  );
+  state(STATE_KINDS[name] ?? "warn", name === "empty" && !members ? "no members" : name);
 
 // JSON includes scheduled jobs in the retries and the time lag, but the dashboard shows them apart.
 const jobCount = ({ jobs }, name) => jobs && jobs[name] - (name === "retrying" ? jobs.scheduled : 0);

@@ -37,11 +37,10 @@ export const inline = (text, from) =>
 
 /** Render a broker's message, with its commands as code and its references to the manual as links. */
 export const message = (text) =>
-  replaceMatches(
-    text,
-    MESSAGE_SPAN,
-    ([all, code, page]) => (code ? h("code", {}, code) : page ? link("the manual", page, "") : all),
-  );
+  replaceMatches(text, MESSAGE_SPAN, ([all, code, page]) => {
+    if (code) return h("code", {}, code);
+    return page ? link("the manual", page, "") : all;
+  });
 
 const anchorOf = (heading) => heading.toLowerCase().replace(/[^\w -]/g, "").replaceAll(" ", "-");
 

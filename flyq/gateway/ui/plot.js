@@ -41,7 +41,10 @@ function splitAtGaps(points, x, y) {
   for (const [index, point] of points.entries()) {
     if (point.value === null || point.at - points[index - 1]?.at > MAX_STEP_MS) piece = null;
     if (point.value === null) continue;
-    if (!piece) found.push(piece = []);
+    if (!piece) {
+      piece = [];
+      found.push(piece);
+    }
     piece.push([x(point.at), y(point.value)]);
   }
   return found;
@@ -54,8 +57,8 @@ export const minutesToShow = (points) =>
   Math.min(15, Math.max(2, Math.ceil((Date.now() - (points[0]?.at ?? Date.now())) / 60_000)));
 
 /**
- * A chart with a title and the latest value. `bars` draws bars instead of a line, for event counts. `sparse` is for values
- * that exist only while there is traffic: the last one stays displayed, with its time.
+ * A chart with a title and the latest value. `bars` draws bars instead of a line, for event counts. `sparse` is for
+ * values that exist only while there is traffic: the last one stays displayed, with its time.
  */
 export class Plot {
   constructor({ title, format, bars = false, sparse = false, units = [1], sum = false, about = "" }) {
@@ -115,12 +118,8 @@ export class Plot {
     const x = (at) => ((at - this.start) / (this.end - this.start)) * WIDTH;
     const y = (value) => HEIGHT - (value / top) * HEIGHT;
     if (this.bars) {
-      this.line.setAttribute(
-        "d",
-        this.points.filter((point) => point.value).map((point) =>
-          `M${x(point.at).toFixed(1)} ${HEIGHT}V${y(point.value).toFixed(1)}`
-        ).join(""),
-      );
+      const bar = (point) => `M${x(point.at).toFixed(1)} ${HEIGHT}V${y(point.value).toFixed(1)}`;
+      this.line.setAttribute("d", this.points.filter((point) => point.value).map(bar).join(""));
       this.line.classList.add("bars");
     } else {
       const found = splitAtGaps(this.points, x, y);
@@ -152,17 +151,19 @@ export class Plot {
     return last ? this.format(last.value) : "–";
   }
 
+  nearestTo(at) {
+    const distance = (point) => Math.abs(point.at - at);
+    return this.points.reduce((best, point) => (!best || distance(point) < distance(best) ? point : best), null);
+  }
+
   showValueAt(share) {
-    const at = share === null ? null : this.start + share * (this.end - this.start);
-    const nearest = at === null ? null : this.points.reduce(
-      (best, point) => (!best || Math.abs(point.at - at) < Math.abs(best.at - at) ? point : best),
-      null,
-    );
+    const nearest = share === null ? null : this.nearestTo(this.start + share * (this.end - this.start));
     this.at = nearest;
     this.cursor.hidden = !nearest;
     const last = this.points.at(-1);
     const isOld = !this.isStale && !this.sum && this.end - last?.at > MAX_STEP_MS;
-    setChildren(this.when, nearest ? formatTime(nearest.at) : isOld ? `at ${formatTime(last.at)}` : "");
+    if (nearest) setChildren(this.when, formatTime(nearest.at));
+    else setChildren(this.when, isOld ? `at ${formatTime(last.at)}` : "");
     setChildren(this.value, nearest ? this.format(nearest.value) : this.newest());
     if (nearest) this.cursor.style.left = `${((nearest.at - this.start) / (this.end - this.start)) * 100}%`;
   }

@@ -29,19 +29,24 @@ const missing = (select, noun) => select.selectedOptions[0]?.disabled && `This t
 /** Parse the time of a link. One without a zone would mean something else to each reader, so it is NaN. */
 const parseInstant = (text) => (/(Z|[+-]\d\d:\d\d)$/.test(text) ? Date.parse(text) : NaN);
 
+/** The start mode of a link that names none. */
+function impliedStart(query) {
+  if (query.has("from")) return "offset";
+  return query.has("time") ? "time" : "newest";
+}
+
 /** The search form, and the request and shell command that correspond to it. */
 export class QueryForm {
   constructor(topic, query, info) {
     // A field would drop a link's line breaks. A search accepts their displayed form.
     const given = (name, value = "") =>
       (query.get(name) ?? value).replaceAll("\n", "\u240a").replaceAll("\r", "\u240d");
-    const indexes = (info.configs["index.secondary"]?.value ?? "").split(",").map((item) => item.trim()).filter(
-      Boolean,
-    );
+    const indexNames = info.configs["index.secondary"]?.value ?? "";
+    const indexes = indexNames.split(",").map((item) => item.trim()).filter(Boolean);
     const partitions = info.partitions.map((item) => item.partition);
     this.topic = topic;
     this.partitionCount = partitions.length;
-    const kind = given("show", query.has("from") ? "offset" : query.has("time") ? "time" : "newest");
+    const kind = given("show", impliedStart(query));
     this.show = choice(
       Object.entries(START_MODES).filter(([name]) => name !== "index" || indexes.length || query.has("field")),
       kind,
@@ -179,7 +184,10 @@ export class QueryForm {
     return query;
   }
 
-  /** Return the command that prints the `shown` records, then notes on how it differs. `ranges` has each partition's offsets. */
+  /**
+   * Return the command that prints the `shown` records, then notes on how it differs. `ranges` has each partition's
+   * offsets.
+   */
   command(shown, ranges) {
     const filters = { "--key": this.key.value, "--header": this.header.value, "--isolation-level": this.isolation };
     const partition = this.partition.value;

@@ -1,5 +1,5 @@
 // Record details: key, headers and value.
-import { h, pageUrl, setChildren } from "./dom.js";
+import { h, pageUrl, quiet, setChildren } from "./dom.js";
 import { asCbor, asHex, asJson, asText, hexPairs, readable, toBytes } from "./bytes.js";
 import { flyq } from "./command.js";
 import { bytes, count, formatTime, plural, TIME_ZONE } from "./format.js";
@@ -9,6 +9,7 @@ import { definitionList, errorNotice, notice, state } from "./status.js";
 const MAX_CHARACTERS = 200_000;
 const ROW_HEX_BYTES = 60;
 const PANEL_HEX_BYTES = 4096;
+const GROUP_HEADERS = ["flyq-group", "__dlq.errors.group"];
 
 /** The selected tab, which is kept across records. */
 let chosenFormat = "";
@@ -53,7 +54,9 @@ function availableFormats(data) {
   const found = [["Hex", asHex(data)]];
   if (text !== null) found.unshift(["Text", text]);
   if (cbor !== null) {
-    (/^[[{]/.test(cbor) && data[0] > 0x7f ? found.unshift.bind(found) : found.push.bind(found))(["CBOR", cbor]);
+    const isContainer = /^[[{]/.test(cbor) && data[0] > 0x7f;
+    if (isContainer) found.unshift(["CBOR", cbor]);
+    else found.push(["CBOR", cbor]);
   }
   if (json !== null) found.unshift(["JSON", json]);
   return found;
@@ -69,7 +72,7 @@ function schemaText({ schema_id: id, subject, version, error }) {
 
 /** Show a value with one tab per format. `json` is the value as its schema decodes it. */
 function viewer(value, json) {
-  if (value === null) return h("p", { class: "quiet" }, "null (a tombstone in a compacted topic)");
+  if (value === null) return quiet("null (a tombstone in a compacted topic)");
   const found = availableFormats(toBytes(value));
   if (json) found.unshift(["Decoded", asJson(toBytes(json)) ?? json]);
   const content = h("pre", { class: "content", tabIndex: 0, role: "tabpanel" });
@@ -119,21 +122,20 @@ export function command(text) {
 
 /** Fetch a whole record. */
 async function loadRecord(topic, partition, offset, isolation) {
-  const { records: [found], more, held_back: heldBack, unavailable } = await get(
-    `/v1/topics/${encodeURIComponent(topic)}/records?${new URLSearchParams({
-      partition,
-      from: offset,
-      limit: 1,
-      dead_letters: 1,
-      partial: 1,
-      isolation_level: isolation || "read_committed",
-    })}`,
-  );
+  const query = new URLSearchParams({
+    partition,
+    from: offset,
+    limit: 1,
+    dead_letters: 1,
+    partial: 1,
+    isolation_level: isolation || "read_committed",
+  });
+  const response = await get(`/v1/topics/${encodeURIComponent(topic)}/records?${query}`);
+  const { records: [found], more, held_back: heldBack, unavailable } = response;
   if (found?.offset === offset) return found;
   if (unavailable.length || (!found && more)) {
-    throw Object.assign(new Error(unavailable[0]?.reason ?? "The broker did not read this record in time."), {
-      isTransient: true,
-    });
+    const reason = unavailable[0]?.reason ?? "The broker did not read this record in time.";
+    throw Object.assign(new Error(reason), { isTransient: true });
   }
   if (heldBack?.[0].offset <= offset) throw new Error("This offset cannot be read until an open transaction ends.");
   throw new Error(
@@ -146,17 +148,24 @@ export const letterState = (record) =>
   "waiting" in record && (record.waiting ? state("warn", "waiting") : state("off", "replayed or discarded"));
 
 function replayCommand(record) {
-  const namesGroup = record.headers.some(([name, value]) =>
-    value && (name === "flyq-group" || name === "__dlq.errors.group")
-  );
-  return command(
-    flyq(
-      "dead-letters replay",
-      record.topic,
-      { "--only-failed-groups": namesGroup },
-      `${record.partition}:${record.offset}`,
-    ),
-  );
+  const namesGroup = record.headers.some(([name, value]) => value && GROUP_HEADERS.includes(name));
+  const id = `${record.partition}:${record.offset}`;
+  return command(flyq("dead-letters replay", record.topic, { "--only-failed-groups": namesGroup }, id));
+}
+
+/** Show a header that has several lines. */
+function headerBlock({ name, text, fullSize }) {
+  const title = name === "flyq-traceback" ? "Traceback" : `header ${name}`;
+  return [
+    h("h3", {}, title, fullSize && ` (cut; ${bytes(fullSize)} in all)`),
+    h("pre", { class: "content lines", tabIndex: 0 }, text),
+  ];
+}
+
+function cutValueNotice({ value, cut, decoded }) {
+  if (!cut?.value && !decoded?.value?.cut) return null;
+  const shown = toBytes(cut?.value ? value : decoded.value.json).length;
+  return notice(`The first ${bytes(shown)} are shown; use the command to read the full value.`);
 }
 
 function details(record, commandText) {
@@ -180,18 +189,12 @@ function details(record, commandText) {
       cbor && h("div", { class: "quiet" }, "as CBOR: ", h("code", {}, cbor)),
     ];
   };
+  const headerLine = ({ name, value, fullSize }) => {
+    const label = h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name));
+    return [label, field(value, fullSize)];
+  };
   return [
-    headers.filter(isBlock).map((
-      { name, text, fullSize },
-    ) => [
-      h(
-        "h3",
-        {},
-        name === "flyq-traceback" ? "Traceback" : `header ${name}`,
-        fullSize && ` (cut; ${bytes(fullSize)} in all)`,
-      ),
-      h("pre", { class: "content lines", tabIndex: 0 }, text),
-    ]),
+    headers.filter(isBlock).map(headerBlock),
     record.waiting && replayCommand(record),
     h("br"),
     definitionList([
@@ -202,18 +205,11 @@ function details(record, commandText) {
       decodedKey && ["Key schema", schemaText(decodedKey)],
       decodedValue && ["Value schema", schemaText(decodedValue)],
       ["Size", `key ${size("key")}, value ${size("value")}`],
-      ...headers.filter((header) => !isBlock(header)).map((
-        { name, value, fullSize },
-      ) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), field(value, fullSize)]),
+      ...headers.filter((header) => !isBlock(header)).map(headerLine),
     ]),
     record.cut?.headers &&
     notice(`The first ${count(headers.length)} of ${plural(record.cut.headers, "header")} are shown.`),
-    (record.cut?.value || decodedValue?.cut) &&
-    notice(
-      `The first ${
-        bytes(toBytes(record.cut?.value ? record.value : decodedValue.json).length)
-      } are shown; use the command to read the full value.`,
-    ),
+    cutValueNotice(record),
     viewer(record.value, decodedValue?.json),
     command(commandText),
   ];
@@ -232,9 +228,10 @@ export function recordPanel(page, topic, id, close, isolation = "") {
     "-n": 1,
     "--isolation-level": isolation,
   });
-  page.load(() => loadRecord(topic, partition, offset, isolation)).then((record) => details(record, commandText)).catch(
-    errorNotice,
-  ).then((parts) => setChildren(content, parts));
+  page.load(() => loadRecord(topic, partition, offset, isolation))
+    .then((record) => details(record, commandText))
+    .catch(errorNotice)
+    .then((parts) => setChildren(content, parts));
   return h(
     "section",
     { class: "record", "aria-label": "Record" },

@@ -36,10 +36,9 @@ export const replicas = (partition) =>
 export function cells(partitions, broker, maxCells = 24) {
   const roles = partitions.map((partition) => role(partition, broker));
   const countOf = (roleName) => roles.filter((other) => other === roleName).length;
-  const summary =
-    ["leads", "synced", "copying", "out"].filter(countOf).map((roleName) =>
-      `${countOf(roleName)} ${ROLE_LABELS[roleName]}`
-    ).join(", ") || "no replicas";
+  const present = ["leads", "synced", "copying", "out"].filter(countOf);
+  const summary = present.map((roleName) => `${countOf(roleName)} ${ROLE_LABELS[roleName]}`).join(", ") ||
+    "no replicas";
   if (partitions.length > maxCells) return h("span", { class: countOf("out") ? "state bad" : "" }, summary);
   return h(
     "span",
@@ -48,11 +47,8 @@ export function cells(partitions, broker, maxCells = 24) {
   );
 }
 
-export const legend = () =>
-  h(
-    "div",
-    { class: "key" },
-    Object.entries(ROLE_LABELS).filter(([roleName]) => roleName !== "none").map(([roleName, label]) =>
-      h("span", {}, h("i", { class: `cell ${roleName}` }), label)
-    ),
-  );
+export function legend() {
+  const roles = Object.entries(ROLE_LABELS).filter(([roleName]) => roleName !== "none");
+  const entries = roles.map(([roleName, label]) => h("span", {}, h("i", { class: `cell ${roleName}` }), label));
+  return h("div", { class: "key" }, entries);
+}

@@ -31,7 +31,10 @@ export class Search {
     this.wanted = wanted;
     this.sources = [];
     this.matches = [];
-    /** For each partition in the search: its offsets, the number that remain (null if unknown), and what could not be read. */
+    /**
+     * For each partition in the search: its offsets, the number that remain (null if unknown), and what could not be
+     * read.
+     */
     this.states = new Map();
     if (request.partition !== null) {
       this.start([request.partition]);

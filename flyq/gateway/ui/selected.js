@@ -1,13 +1,18 @@
 // The details of a table's selected row, which the URL names.
-import { h, setChildren } from "./dom.js";
+import { button, h, setChildren } from "./dom.js";
 
-/** `details(key)` draws a row's details. The row's button calls `select`. */
+/** `details(key)` draws a row's details. Each row has a `button`. */
 export class SelectedRow {
   constructor(page, kind, details) {
     Object.assign(this, { page, details, opener: null, isEntered: false });
     this.content = h("div");
-    const close = h("button", { type: "button", class: "button", on: { click: () => this.close() } }, "Close");
+    const close = button({ class: "button" }, () => this.close(), "Close");
     this.node = h("section", { class: `selected ${kind}`, "aria-label": "Details", hidden: true }, this.content, close);
+  }
+
+  /** Create the button that selects the row with this key. */
+  button(key, label) {
+    return button({ class: "plain", title: "Show details" }, (event) => this.select(key, event.currentTarget), label);
   }
 
   select(key, opener) {

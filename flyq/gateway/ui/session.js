@@ -29,17 +29,18 @@ async function logOut({ currentTarget: button }) {
 /** Show the current user. If the session has ended or changed, reload, so that the broker can ask for a login. */
 export async function showSession() {
   // A proxy for single sign-on refuses with its own response.
-  const session = await get("/v1/session").catch((
-    error,
-  ) => (REFUSALS.includes(error.name) || error.status === 401 ? { user: null } : null));
+  const isRefusal = (error) => REFUSALS.includes(error.name) || error.status === 401;
+  const session = await get("/v1/session").catch((error) => (isRefusal(error) ? { user: null } : null));
   if (!session || isLeaving) return;
   const access = JSON.stringify([session.user, session.hidden]);
-  if (access !== (shownAccess ??= access)) {
+  shownAccess ??= access;
+  if (access !== shownAccess) {
     location.reload();
     return;
   }
   for (const kind of session.hidden ?? []) hidden.add(kind);
-  if (hidden.has("topic") || hidden.has("cluster")) hidden.add("subject"); // a subject has the ACLs of its topic or of the cluster
+  // A subject has the ACLs of its topic or of the cluster.
+  if (hidden.has("topic") || hidden.has("cluster")) hidden.add("subject");
   sessionLine.hidden = !session.user;
   // A browser or proxy sends a certificate or header again by itself, so only a cookie can be logged out.
   setChildren(
@@ -56,7 +57,11 @@ export async function showSession() {
 
 /** Wait until the session is known, and keep checking it while the page is visible. */
 export async function watchSession() {
-  for (await showSession(); shownAccess === null; await showSession()) await pause(CHECK_MS);
+  await showSession();
+  while (shownAccess === null) {
+    await pause(CHECK_MS);
+    await showSession();
+  }
   const check = () => (document.hidden ? null : showSession());
   document.addEventListener("visibilitychange", check);
   (async () => {
@@ -77,6 +82,7 @@ export function hiddenNote(kinds) {
       { class: "notice access" },
       names.length > 0 && `You see only the ${new Intl.ListFormat("en-GB").format(names)} that you may describe. `,
       concerned.includes("cluster") &&
-        "Brokers, traffic, clients, the list of dead letters and activity are hidden, because you may not describe the cluster.",
+        "Brokers, traffic, clients, the list of dead letters and activity are hidden, " +
+          "because you may not describe the cluster.",
     );
 }

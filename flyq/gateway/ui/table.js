@@ -67,16 +67,14 @@ export class Table {
       const by = this.columns[index].by;
       const direction = descending ? -1 : 1;
       this.rows = [...rows].sort((a, b) => {
-        const left = by(a), right = by(b);
+        const [left, right] = [by(a), by(b)];
         return left === right ? 0 : (left > right ? 1 : -1) * direction;
       });
     }
-    [...this.head.children].forEach((cell, index) =>
-      cell.setAttribute(
-        "aria-sort",
-        this.sorted?.index === index ? (this.sorted.descending ? "descending" : "ascending") : "none",
-      )
-    );
+    const order = this.sorted?.descending ? "descending" : "ascending";
+    for (const [index, cell] of [...this.head.children].entries()) {
+      cell.setAttribute("aria-sort", this.sorted?.index === index ? order : "none");
+    }
     this.table.setAttribute("aria-rowcount", rows.length + 1);
     this.table.classList.toggle("virtualized", rows.length > MAX_UNVIRTUALIZED_ROWS);
     this.table.hidden = !rows.length;

@@ -1,5 +1,5 @@
 // Recent events on all brokers.
-import { h, setChildren } from "../dom.js";
+import { button, h, setChildren } from "../dom.js";
 import { EventList } from "../events.js";
 import { plural } from "../format.js";
 
@@ -21,21 +21,15 @@ export default function activity(page) {
   const countLabel = h("span", { class: "found" });
   const search = page.searchField("Search activity", show, { placeholder: "Search" });
   const selectedKinds = new Set(page.query.get("kinds")?.split(","));
-  const chips = FILTERS.map(([kind, title]) =>
-    h("button", {
-      type: "button",
-      class: "button",
-      "aria-pressed": String(selectedKinds.has(kind)),
-      on: {
-        click: (event) => {
-          if (!selectedKinds.delete(kind)) selectedKinds.add(kind);
-          event.currentTarget.setAttribute("aria-pressed", String(selectedKinds.has(kind)));
-          page.remember({ kinds: [...selectedKinds].join() });
-          show();
-        },
-      },
-    }, title)
-  );
+  const chips = FILTERS.map(([kind, title]) => {
+    const toggle = (event) => {
+      if (!selectedKinds.delete(kind)) selectedKinds.add(kind);
+      event.currentTarget.setAttribute("aria-pressed", String(selectedKinds.has(kind)));
+      page.remember({ kinds: [...selectedKinds].join() });
+      show();
+    };
+    return button({ class: "button", "aria-pressed": String(selectedKinds.has(kind)) }, toggle, title);
+  });
   const list = new EventList();
   let events = null;
   let leftOut = 0;

@@ -1,5 +1,5 @@
 // Broker details and the Raft quorum.
-import { h, setChildren } from "../dom.js";
+import { h, quiet, setChildren } from "../dom.js";
 import { bytes, bytesPerSecond, count, duration, formatTime, micros, plural } from "../format.js";
 import { History } from "../history.js";
 import { message } from "../markdown.js";
@@ -9,31 +9,70 @@ import { Table } from "../table.js";
 
 const p99 = (latency) => micros(latency.count ? latency.p99_us : -1);
 
+function raftRole([kind, text]) {
+  if (kind === "bad") return state("bad", text);
+  return kind === "ok" ? h("strong", {}, text) : text;
+}
+
+function voting({ raft, voter }) {
+  if (raft.error) return "–";
+  if (!voter) return "no: observer";
+  if (raft.writer_stalled) return "no: disk stalled";
+  return raft.full ? "yes" : "no: catching up";
+}
+
 const VOTERS = [
   { title: "Broker", of: (row) => row.broker_id, by: (row) => row.broker_id },
   {
     title: "Role",
     of: (row) => row.raft.error ? ["bad", "unreachable"] : [row.raft.role === "leader" ? "ok" : "off", row.raft.role],
-    draw: ([kind, text]) => (kind === "ok" ? h("strong", {}, text) : kind === "bad" ? state("bad", text) : text),
+    draw: raftRole,
   },
   { title: "Term", numeric: true, of: (row) => count(row.raft.term) },
   { title: "Committed", numeric: true, hideIfNarrow: true, of: (row) => count(row.raft.commit) },
   { title: "Applied", numeric: true, of: (row) => count(row.raft.applied) },
   { title: "Flushed", numeric: true, hideIfNarrow: true, of: (row) => count(row.raft.durable) },
-  {
-    title: "Voting",
-    of: (row) =>
-      row.raft.error
-        ? "–"
-        : !row.voter
-        ? "no: observer"
-        : row.raft.writer_stalled
-        ? "no: disk stalled"
-        : row.raft.full
-        ? "yes"
-        : "no: catching up",
-  },
+  { title: "Voting", of: voting },
 ];
+
+function brokerState(row, reasons) {
+  if (row.about.error) return state("bad", "unreachable");
+  if (row.fenced) return state("bad", "fenced");
+  if (reasons.length) return state("warn", "needs attention");
+  const condition = ["demoted", "slow", "draining"].find((name) => row[name]);
+  return condition ? state("warn", condition) : state("ok", "live");
+}
+
+/** What the cluster knows of a broker, even if that does not respond. */
+function clusterFacts(row, controller) {
+  const suspended = row.suspension && plural(Math.ceil(row.suspension_ms / 60000), "minute");
+  const otherRole = row.voter ? "follower" : "observer";
+  const inSync = `${count(row.in_sync)} of ${count(row.replicas)}`;
+  return [
+    ["Address", row.port ? `${row.host}:${row.port}` : "none on this listener"],
+    row.rack && ["Rack", row.rack],
+    row.slow && ["Likely cause", row.slow === "cpu" ? "CPU" : row.slow],
+    suspended && ["Automatic demotion", `suspended for ${suspended} (${row.suspension})`],
+    ["Role", row.broker_id === controller ? h("strong", {}, "controller") : otherRole],
+    ["Leaders", `${count(row.leads)} of ${plural(row.replicas, "replica")}`],
+    ["In sync", row.in_sync === row.replicas ? "all" : state("warn", inSync)],
+  ];
+}
+
+/** What a broker reports of itself. */
+function ownFacts(about) {
+  const expiries = about.certificates.map((certificate) => certificate.expires_ms);
+  return [
+    ["Disk free", about.disk_total > 0 ? `${bytes(about.disk_free)} of ${bytes(about.disk_total)}` : "–"],
+    ["Flush p99", p99(about.recent_fsync)],
+    ["Event loop lag p99", p99(about.recent_loop_lag)],
+    ["Memory", bytes(about.resident_bytes)],
+    ["Connections", count(about.connections)],
+    ["Started", formatTime(about.started_ms)],
+    ["Certificate", expiries.length ? `${duration(Math.min(...expiries) - about.wall_ms)} left` : "none"],
+    ["Version", about.version],
+  ];
+}
 
 class Broker {
   constructor(id) {
@@ -59,61 +98,9 @@ class Broker {
     const reasons = about
       ? [...about.reasons, ...about.notices].map((reason) => reason.text)
       : [row.about.error.message];
-    setChildren(
-      this.state,
-      !about
-        ? state("bad", "unreachable")
-        : row.fenced
-        ? state("bad", "fenced")
-        : reasons.length
-        ? state("warn", "needs attention")
-        : row.demoted
-        ? state("warn", "demoted")
-        : row.slow
-        ? state("warn", "slow")
-        : row.draining
-        ? state("warn", "draining")
-        : state("ok", "live"),
-    );
+    setChildren(this.state, brokerState(row, reasons));
     setChildren(this.reasonList, reasons.map((text) => h("p", { class: "notice bad" }, message(text))));
-    setChildren(
-      this.facts,
-      definitionList([
-        ["Address", row.port ? `${row.host}:${row.port}` : "none on this listener"],
-        row.rack && ["Rack", row.rack],
-        row.slow && ["Likely cause", row.slow === "cpu" ? "CPU" : row.slow],
-        row.suspension &&
-        [
-          "Automatic demotion",
-          `suspended for ${plural(Math.ceil(row.suspension_ms / 60000), "minute")} (${row.suspension})`,
-        ],
-        ["Role", row.broker_id === controller ? h("strong", {}, "controller") : row.voter ? "follower" : "observer"],
-        ["Leaders", `${count(row.leads)} of ${plural(row.replicas, "replica")}`],
-        [
-          "In sync",
-          row.in_sync === row.replicas ? "all" : state("warn", `${count(row.in_sync)} of ${count(row.replicas)}`),
-        ],
-        ...(about
-          ? [
-            ["Disk free", about.disk_total > 0 ? `${bytes(about.disk_free)} of ${bytes(about.disk_total)}` : "–"],
-            ["Flush p99", p99(about.recent_fsync)],
-            ["Event loop lag p99", p99(about.recent_loop_lag)],
-            ["Memory", bytes(about.resident_bytes)],
-            ["Connections", count(about.connections)],
-            ["Started", formatTime(about.started_ms)],
-            [
-              "Certificate",
-              about.certificates.length
-                ? `${
-                  duration(Math.min(...about.certificates.map((certificate) => certificate.expires_ms)) - about.wall_ms)
-                } left`
-                : "none",
-            ],
-            ["Version", about.version],
-          ]
-          : []),
-      ]),
-    );
+    setChildren(this.facts, definitionList([...clusterFacts(row, controller), ...(about ? ownFacts(about) : [])]));
   }
 }
 
@@ -127,11 +114,7 @@ export default function brokers(page) {
     panels,
     history.note,
     h("h2", {}, "Raft"),
-    h(
-      "p",
-      { class: "quiet" },
-      "Raft replicates topics, leaders and configuration. Changes require a majority of the voters.",
-    ),
+    quiet("Raft replicates topics, leaders and configuration. Changes require a majority of the voters."),
     voters.node,
   );
   const brokerPanels = new Map();

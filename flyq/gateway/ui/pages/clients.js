@@ -1,6 +1,6 @@
 // The clients of all brokers, busiest first.
 import { h, pageUrl, setChildren } from "../dom.js";
-import { bytes, bytesPerSecond, count, duration, perSecond, plural } from "../format.js";
+import { bytes, bytesPerSecond, count, duration, filtered, perSecond, plural } from "../format.js";
 import { SelectedRow } from "../selected.js";
 import { definitionList, state } from "../status.js";
 import { Table } from "../table.js";
@@ -15,10 +15,17 @@ const libraryOf = (row) =>
 const ago = (ms) => `${duration(ms)} ago`;
 const rateOf = (topics) => topics.reduce((sum, entry) => sum + entry.bytes_per_second, 0);
 const topicLink = (topic) => h("a", { href: pageUrl(["topics", topic]) }, topic);
-const summary = (topics) =>
-  topics.length
-    ? `${bytesPerSecond(rateOf(topics))}\n${topics[0].topic}${topics.length > 1 ? ` +${topics.length - 1}` : ""}`
-    : null;
+
+function summary(topics) {
+  if (!topics.length) return null;
+  const others = topics.length > 1 ? ` +${topics.length - 1}` : "";
+  return `${bytesPerSecond(rateOf(topics))}\n${topics[0].topic}${others}`;
+}
+
+function searchedTexts(row) {
+  const topics = [...row.writes, ...row.reads].map((entry) => entry.topic);
+  return [row.client_id, userOf(row), row.host, libraryOf(row), ...topics];
+}
 
 /** Healthy clients receive errors too, so only those that keep failing are marked. */
 function stateOf(row, failing) {
@@ -44,9 +51,16 @@ function trafficLines(topics) {
   );
 }
 
+const throttlingText = (throttling) =>
+  `by ${throttling.quota} ${ago(throttling.ago_ms)}, ${duration(throttling.total_ms)} in total`;
+
+function errorText(error) {
+  const topic = error.topic ? ` of ${error.topic}` : "";
+  return `${error.name} in ${error.operation}${topic}, ${ago(error.ago_ms)}`;
+}
+
 function details(row) {
   if (!row) return h("p", { class: "notice" }, "The selected client is no longer in the list.");
-  const { throttling, last_error: error } = row;
   return [
     h("h2", {}, nameOf(row)),
     definitionList([
@@ -60,18 +74,8 @@ function details(row) {
       ],
       ["Writes", trafficLines(row.writes)],
       ["Reads", trafficLines(row.reads)],
-      [
-        "Throttled",
-        throttling
-          ? `by ${throttling.quota} ${ago(throttling.ago_ms)}, ${duration(throttling.total_ms)} in total`
-          : "–",
-      ],
-      [
-        "Last error",
-        error
-          ? `${error.name} in ${error.operation}${error.topic ? ` of ${error.topic}` : ""}, ${ago(error.ago_ms)}`
-          : "–",
-      ],
+      ["Throttled", row.throttling ? throttlingText(row.throttling) : "–"],
+      ["Last error", row.last_error ? errorText(row.last_error) : "–"],
     ]),
     row.topics_truncated && h("p", { class: "notice" }, "This client uses more topics than are listed."),
   ];
@@ -114,13 +118,7 @@ export default function clients(page) {
         title: "Client ID",
         wraps: true,
         of: nameOf,
-        draw: (name, row) =>
-          h("button", {
-            type: "button",
-            class: "plain",
-            title: "Show details",
-            on: { click: (event) => panel.select(keyOf(row), event.currentTarget) },
-          }, name),
+        draw: (name, row) => panel.button(keyOf(row), name),
         by: nameOf,
       },
       { title: "User", wraps: true, hideIfNarrow: true, of: userOf, by: userOf },
@@ -156,21 +154,9 @@ export default function clients(page) {
   function show() {
     if (!all) return;
     const word = search.value.trim().toLowerCase();
-    const rows = all.filter((row) =>
-      [
-        row.client_id,
-        userOf(row),
-        row.host,
-        libraryOf(row),
-        ...[...row.writes, ...row.reads].map((entry) => entry.topic),
-      ].some((text) => text.toLowerCase().includes(word))
-    );
-    setChildren(
-      countLabel,
-      `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "client")}${
-        leftOut ? ` (at least ${count(leftOut)} more not listed)` : ""
-      }`,
-    );
+    const rows = all.filter((row) => searchedTexts(row).some((text) => text.toLowerCase().includes(word)));
+    const unlisted = leftOut ? ` (at least ${count(leftOut)} more not listed)` : "";
+    setChildren(countLabel, filtered(rows.length, all.length, "client") + unlisted);
     table.setPartial(leftOut > 0 || !overflow.hidden);
     table.set(rows);
     panel.draw();

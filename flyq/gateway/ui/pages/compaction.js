@@ -62,9 +62,8 @@ export default async function compaction(page) {
     if (!brokers.size) return;
     const word = search.value.trim().toLowerCase();
     const all = [...brokers.values()].flat();
-    const rows = all.filter((row) => row.topic.toLowerCase().includes(word)).sort((a, b) =>
-      a.topic.localeCompare(b.topic) || a.partition - b.partition || a.broker - b.broker
-    );
+    const rows = all.filter((row) => row.topic.toLowerCase().includes(word));
+    rows.sort((a, b) => a.topic.localeCompare(b.topic) || a.partition - b.partition || a.broker - b.broker);
     setChildren(countLabel, plural(rows.length, "replica"), truncatedBrokers.size > 0 && " (list truncated)");
     table.setPartial(truncatedBrokers.size > 0 || brokers.size < known.length);
     table.set(rows);
@@ -72,13 +71,14 @@ export default async function compaction(page) {
   page.cleanups.push(() => table.close());
   page.node.append(h("div", { class: "tools" }, search, countLabel), table.node);
   ({ brokers: known } = await page.load(() => get("/v1/brokers")));
-  page.follow(
-    Object.fromEntries(known.map(({ broker_id: id }) => [`/v1/compaction?compacted=1&broker=${id}`, (response) => {
+  const handlers = {};
+  for (const { broker_id: id } of known) {
+    handlers[`/v1/compaction?compacted=1&broker=${id}`] = (response) => {
       if (response.next_page) truncatedBrokers.add(id);
       else truncatedBrokers.delete(id);
       brokers.set(id, response.partitions.map((row) => ({ ...row, broker: id })));
       show();
-    }])),
-    2,
-  );
+    };
+  }
+  page.follow(handlers, 2);
 }

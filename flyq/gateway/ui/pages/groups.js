@@ -1,6 +1,6 @@
 // Consumer groups and queues, sorted by lag.
 import { h, setChildren } from "../dom.js";
-import { count, plural } from "../format.js";
+import { filtered } from "../format.js";
 import { GROUP_COLUMNS, JOB_COLUMNS, RETENTION_COLUMN, TREND_COLUMN } from "../lag.js";
 import { Table } from "../table.js";
 
@@ -31,12 +31,8 @@ export default function groups(page) {
     if (!all) return;
     const word = search.value.trim().toLowerCase();
     const rows = all.filter((row) => row.group.toLowerCase().includes(word));
-    setChildren(
-      countLabel,
-      `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "group")}${
-        more ? " (list truncated to the most active)" : ""
-      }`,
-    );
+    const truncation = more ? " (list truncated to the most active)" : "";
+    setChildren(countLabel, filtered(rows.length, all.length, "group") + truncation);
     queueSection.hidden = !rows.some((row) => row.queue);
     queues.set(rows.filter((row) => row.queue));
     table.setPartial(more);

@@ -1,16 +1,13 @@
 // The waiting letters of one dead-letter topic, grouped by name and error.
 import { readable } from "../bytes.js";
 import { flyq } from "../command.js";
-import { h, pageUrl, setChildren } from "../dom.js";
+import { button, h, pageUrl, quiet, setChildren } from "../dom.js";
 import { count, duration, plural } from "../format.js";
 import { command, linkedRecord, recordPanel } from "../record.js";
 import { errorNotice, heldBackNotice, state } from "../status.js";
 import { Table } from "../table.js";
 
 const idOf = (row) => `${row.partition}:${row.offset}`;
-const keyOf = (
-  { key, decoded },
-) => (decoded?.key?.json ? readable(decoded.key.json) + (decoded.key.cut ? "\u2026" : "") : key && readable(key));
 const typeLabel = (type) => type || "No error recorded";
 const nameLabel = (name) => name || "No name";
 const hasNames = (rows) => rows.some((row) => row.name);
@@ -23,6 +20,40 @@ const ageColumn = (title, name, hideIfNarrow = false) => ({
   hideIfNarrow,
   of: (row) => duration(row[name] * 1000),
 });
+
+function keyOf({ key, decoded }) {
+  if (!decoded?.key?.json) return key && readable(key);
+  return readable(decoded.key.json) + (decoded.key.cut ? "\u2026" : "");
+}
+
+/** Say why a response does not count all letters, or list all errors. */
+function limitNotices(topic, { more, unavailable, held_back: heldBack, failures, failure_types: types }) {
+  const listing = h("code", {}, flyq("dead-letters list", topic));
+  const unread = plural(unavailable.length, "partition");
+  return [
+    unavailable.length > 0 && errorNotice(`${unread} could not be read: ${unavailable[0].reason}`),
+    heldBackNotice(topic, heldBack),
+    more && quiet("Only the newest letters are counted. To search all of them, run ", listing),
+    types > failures.length && quiet(`The ${failures.length} most frequent of ${count(types)} errors are shown.`),
+  ];
+}
+
+/** Offer the command that replays the letters with this name and error type. Null selects any. */
+function replayAdvice(topic, name, type, rows) {
+  // A shell would cut the error type at a NUL, and so select another.
+  if (type === "" || type?.includes("\0") || !rows.length) return null;
+  const options = {
+    "--all": name === null && type === null,
+    "--name": name,
+    "--unnamed": name === "",
+    "--error-type": type,
+    "--only-failed-groups": rows.every((row) => row.group),
+  };
+  return [
+    command(flyq("dead-letters replay", topic, options)),
+    quiet("Fix the cause first. The command shows a preview and asks before it replays."),
+  ];
+}
 
 export default function letters(page) {
   const topic = page.path[1];
@@ -89,20 +120,14 @@ export default function letters(page) {
         wraps: true,
         shownIf: hasNames,
         of: (row) => row.name,
-        draw: (text, row) =>
-          h("button", { type: "button", class: "plain", title: text, on: { click: () => toggle(row) } }, text ?? "–"),
+        draw: (text, row) => button({ class: "plain", title: text }, () => toggle(row), text ?? "–"),
       },
       {
         title: "ID",
         kind: "spare",
         of: idOf,
         draw: (id, row) =>
-          h("button", {
-            type: "button",
-            class: "plain",
-            title: "Show the traceback and the record",
-            on: { click: () => toggle(row) },
-          }, id),
+          button({ class: "plain", title: "Show the traceback and the record" }, () => toggle(row), id),
       },
       ageColumn("Age", "age_seconds"),
       { title: "Group", kind: "spare", wraps: true, of: (row) => row.group },
@@ -114,12 +139,7 @@ export default function letters(page) {
         kind: "excerpt",
         wraps: true,
         of: (row) => row.error,
-        draw: (error, row) =>
-          h(
-            "button",
-            { type: "button", class: "plain", tabIndex: -1, on: { click: () => toggle(row) } },
-            typeLabel(error),
-          ),
+        draw: (error, row) => button({ class: "plain", tabIndex: -1 }, () => toggle(row), typeLabel(error)),
       },
     ],
   });
@@ -139,9 +159,8 @@ export default function letters(page) {
   }
 
   function close() {
-    const opener = [...opened.node.closest("tr")?.previousSibling.querySelectorAll("button") ?? []].find((button) =>
-      button.offsetParent
-    );
+    const buttons = opened.node.closest("tr")?.previousSibling.querySelectorAll("button") ?? [];
+    const opener = [...buttons].find((each) => each.offsetParent);
     opened = null;
     page.remember({ record: null });
     table.draw();
@@ -171,15 +190,11 @@ export default function letters(page) {
     placeholder: "Search all letters' values  ( / )",
     "aria-label": "Search all letters' values",
   });
-  const searchForm = h("form", {
-    class: "tools",
-    on: {
-      submit: (event) => {
-        event.preventDefault();
-        location.hash = pageUrl(["messages", topic], { value: text.value });
-      },
-    },
-  }, text);
+  const submit = (event) => {
+    event.preventDefault();
+    location.hash = pageUrl(["messages", topic], { value: text.value });
+  };
+  const searchForm = h("form", { class: "tools", on: { submit } }, text);
   const unlisted = h("div");
   const list = h("div", { class: "letters", hidden: true }, heading, replay, table.node, shown);
   if (linkedRecord(page)) open(linkedRecord(page));
@@ -196,45 +211,11 @@ export default function letters(page) {
         page.sub,
         state(waiting || partial ? "warn" : "ok", `${partial ? "At least " : ""}${plural(waiting, "letter")} waiting`),
       );
-      setChildren(
-        limits,
-        unavailable.length > 0 &&
-          errorNotice(`${plural(unavailable.length, "partition")} could not be read: ${unavailable[0].reason}`),
-        heldBackNotice(topic, response.held_back),
-        more &&
-          h(
-            "p",
-            { class: "quiet" },
-            "Only the newest letters are counted. To search all of them, run ",
-            h("code", {}, flyq("dead-letters list", topic)),
-          ),
-        response.failure_types > response.failures.length &&
-          h(
-            "p",
-            { class: "quiet" },
-            `The ${response.failures.length} most frequent of ${count(response.failure_types)} errors are shown.`,
-          ),
-      );
+      setChildren(limits, limitNotices(topic, response));
       for (const each of [errors, table]) each.setPartial(partial);
       errors.set(response.failures);
       list.hidden = !waiting;
-      const addressed = rows.every((row) => row.group);
-      // A shell would cut the error type at a NUL, and so select another.
-      setChildren(
-        replay,
-        type !== "" && !type?.includes("\0") && rows.length > 0 && [
-          command(
-            flyq("dead-letters replay", topic, {
-              "--all": name === null && type === null,
-              "--name": name,
-              "--unnamed": name === "",
-              "--error-type": type,
-              "--only-failed-groups": addressed,
-            }),
-          ),
-          h("p", { class: "quiet" }, "Fix the cause first. The command shows a preview and asks before it replays."),
-        ],
-      );
+      setChildren(replay, replayAdvice(topic, name, type, rows));
       // New letters must not displace the one that is being read.
       if (opened) opened.row ??= rows.find((row) => idOf(row) === opened.id);
       const displaced = opened?.row && response.matching > rows.length &&

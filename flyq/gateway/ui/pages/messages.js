@@ -1,5 +1,5 @@
 // Browse records by offset, time or index, or follow them live.
-import { arrange, h, pageUrl, setChildren } from "../dom.js";
+import { arrange, button, h, pageUrl, quiet, setChildren } from "../dom.js";
 import { count, formatTime, plural } from "../format.js";
 import { get, pause } from "../live.js";
 import { PAGE_SIZE, QueryForm } from "../query_form.js";
@@ -12,6 +12,15 @@ import { topicPicker } from "./topics.js";
 const SEARCH_MS = 10_000;
 const LIVE_PAUSE_MS = 1000;
 const RETRY_MS = 2000;
+
+/** The title and classes of each column. */
+const HEADINGS = [
+  ["Partition", "num low"],
+  ["Offset", "num"],
+  ["Time", ""],
+  ["Key", "low record-key"],
+  ["Value", "value"],
+];
 
 function choose(page) {
   page.head("Messages", { sub: "Choose a topic." });
@@ -42,10 +51,6 @@ const version = (record) => `${record.partition}:${record.offset}:${record.waiti
 class Records {
   constructor(opened) {
     this.body = h("tbody", { on: { keydown: (event) => this.onArrowKey(event) } });
-    const heads = [["Partition", "num low"], ["Offset", "num"], ["Time", ""], ["Key", "low record-key"], [
-      "Value",
-      "value",
-    ]];
     this.node = h(
       "div",
       { class: "table" },
@@ -53,7 +58,7 @@ class Records {
         "table",
         { class: "records" },
         h("caption", { class: "unseen" }, "Records"),
-        h("thead", {}, h("tr", {}, heads.map(([title, kind]) => h("th", { class: kind, scope: "col" }, title)))),
+        h("thead", {}, h("tr", {}, HEADINGS.map(([title, kind]) => h("th", { class: kind, scope: "col" }, title)))),
         this.body,
       ),
     );
@@ -106,23 +111,19 @@ function progress({ ranges }) {
   const searched = ranges.filter((range) => range.remaining === 0).length;
   const remaining = ranges.reduce((sum, range) => sum + (range.remaining ?? 0), 0);
   const atLeast = ranges.some((range) => range.remaining === null) ? "at least " : "";
-  return `Searched to the end in ${count(searched)} of ${plural(ranges.length, "partition")}${
-    remaining ? `; ${atLeast}${plural(remaining, "offset")} to go` : ""
-  }.`;
+  const rest = remaining ? `; ${atLeast}${plural(remaining, "offset")} to go` : "";
+  return `Searched to the end in ${count(searched)} of ${plural(ranges.length, "partition")}${rest}.`;
 }
 
 /** Describe the result. Only a search that has read everything can say that nothing matches. */
 function outcome(search, suffix) {
   const shown = search.records.length;
+  const found = shown ? plural(shown, "record") : "No matches";
   if (search.isUnfinished || search.unavailable.length > 0) {
-    return notice(`${shown ? plural(shown, "record") : "No matches"} so far${suffix}. ${progress(search)}`);
+    return notice(`${found} so far${suffix}. ${progress(search)}`);
   }
   if (search.heldBack.length > 0) {
-    return notice(
-      `${
-        shown ? plural(shown, "record") : "No matches"
-      } before the open transaction${suffix}. Select Uncommitted to search the rest.`,
-    );
+    return notice(`${found} before the open transaction${suffix}. Select Uncommitted to search the rest.`);
   }
   if (!shown && search.undecoded.length > 0) {
     return notice(`No matches among the records that could be decoded${suffix}.`);
@@ -134,17 +135,20 @@ function outcome(search, suffix) {
         " In binary values without a schema, such as CBOR, only the stored bytes were searched.",
     );
   }
-  return h("p", { class: "quiet" }, plural(shown, "record"), suffix || (!search.hasMore && " (end of results)"));
+  return quiet(plural(shown, "record"), suffix || (!search.hasMore && " (end of results)"));
 }
 
 function unavailableNotice({ unavailable }) {
   const [first] = unavailable;
-  return first &&
-    errorNotice(
-      `${
-        plural(unavailable.length, "partition")
-      } could not be searched. Partition ${first.partition}: ${first.failure}`,
-    );
+  if (!first) return null;
+  const partitions = plural(unavailable.length, "partition");
+  return errorNotice(`${partitions} could not be searched. Partition ${first.partition}: ${first.failure}`);
+}
+
+function placeOf(topic, { partition, offset }) {
+  if (offset === null) return `In partition ${partition}`;
+  const href = pageUrl(["messages", topic], { partition, from: offset, record: `${partition}:${offset}` });
+  return h("a", { href }, `At offset ${count(offset)} of partition ${partition}`);
 }
 
 function undecodedNotice(topic, { undecoded }) {
@@ -153,20 +157,8 @@ function undecodedNotice(topic, { undecoded }) {
   const total = undecoded.every((entry) => entry.records)
     ? plural(undecoded.reduce((sum, entry) => sum + entry.records, 0), "record")
     : "some records";
-  const place = first.offset === null ? `In partition ${first.partition}` : h("a", {
-    href: pageUrl(["messages", topic], {
-      partition: first.partition,
-      from: first.offset,
-      record: `${first.partition}:${first.offset}`,
-    }),
-  }, `At offset ${count(first.offset)} of partition ${first.partition}`);
-  return h(
-    "p",
-    { class: "notice access" },
-    `The fields of ${total} could not be searched. `,
-    place,
-    `: ${first.reason}`,
-  );
+  const text = `The fields of ${total} could not be searched. `;
+  return h("p", { class: "notice access" }, text, placeOf(topic, first), `: ${first.reason}`);
 }
 
 export default async function messages(page) {
@@ -187,40 +179,13 @@ export default async function messages(page) {
   const side = h("div", { class: "side", hidden: true });
   const records = new Records(showRecord);
   const status = h("div", { class: "outcome", tabIndex: -1, "aria-live": "polite" });
-  const more = h("button", {
-    type: "button",
-    class: "button",
-    hidden: true,
-    on: {
-      click: () => {
-        if (!search.isUnfinished) search.wanted += PAGE_SIZE;
-        resume();
-      },
-    },
-  });
-  const retry = h("button", {
-    type: "button",
-    class: "button",
-    hidden: true,
-    on: {
-      click: () => {
-        search.retry();
-        resume();
-      },
-    },
-  }, "Retry these partitions");
-  const live = h("button", {
-    type: "button",
-    class: "button",
-    "aria-pressed": "false",
-    title: "Show records as they arrive",
-    on: {
-      click: () => {
-        if (!isLive()) queryForm.selectNewest();
-        submit(!isLive());
-      },
-    },
-  }, "Live");
+  const more = button({ class: "button", hidden: true }, readMore);
+  const retry = button({ class: "button", hidden: true }, retryPartitions, "Retry these partitions");
+  const live = button(
+    { class: "button", "aria-pressed": "false", title: "Show records as they arrive" },
+    toggleLive,
+    "Live",
+  );
   const commandPanel = h("div", {});
   const details = h(
     "details",
@@ -235,6 +200,21 @@ export default async function messages(page) {
   page.cleanups.push(() => {
     loadId += 1;
   });
+
+  function readMore() {
+    if (!search.isUnfinished) search.wanted += PAGE_SIZE;
+    resume();
+  }
+
+  function retryPartitions() {
+    search.retry();
+    resume();
+  }
+
+  function toggleLive() {
+    if (!isLive()) queryForm.selectNewest();
+    submit(!isLive());
+  }
 
   /** Show a record beside the table, or none. */
   function showRecord(id) {
@@ -260,14 +240,15 @@ export default async function messages(page) {
     setChildren(
       commandPanel,
       h("div", { class: "command" }, h("code", {}, text)),
-      notes.some(Boolean) && h("p", { class: "quiet" }, notes),
+      notes.some(Boolean) && quiet(notes),
     );
   }
 
   /** Hide the buttons and cancel the running search. Return a function that tells whether the next one is cancelled. */
   function begin() {
     const thisLoad = ++loadId;
-    if ([more, retry].includes(document.activeElement)) status.focus({ preventScroll: true }); // Tab then returns to the button
+    // From the status, Tab returns to the button.
+    if ([more, retry].includes(document.activeElement)) status.focus({ preventScroll: true });
     more.hidden = retry.hidden = true;
     setChildren(status, notice("Loading"));
     return () => thisLoad !== loadId;
@@ -301,7 +282,8 @@ export default async function messages(page) {
       const error = await search.run(SEARCH_MS, isCancelled, onProgress).catch((failure) => failure);
       if (isCancelled()) return;
       showOutcome(error);
-      setChildren(more, search.isUnfinished ? "Continue the search" : search.backwards ? "Older" : "More");
+      const direction = search.backwards ? "Older" : "More";
+      setChildren(more, search.isUnfinished ? "Continue the search" : direction);
       more.hidden = !search.hasMore;
       retry.hidden = !search.unavailable.length;
       if (!error?.isTransient) return;
@@ -309,7 +291,7 @@ export default async function messages(page) {
     }
   }
 
-  /** Repeat the search for the newest records. The pause grows with its duration, which limits the load of a wide topic. */
+  /** Repeat the search for the newest records. The pause grows with its duration, to limit the load. */
   async function tail() {
     const isCancelled = begin();
     for (let next = queryForm.search(); !isCancelled(); next = next.again()) {

@@ -23,6 +23,11 @@ export default function partitions(page) {
       entry.problems.map(({ kind, reason }) => ({ kind, reason: `partition ${entry.partition}: ${reason}` }))
     );
 
+  function squares(row, broker) {
+    if (row.partitions > MAX_PARTITIONS_PER_RESPONSE) return h("span", { class: "quiet" }, "too many to show");
+    return cells(partitionsOf(row), broker);
+  }
+
   function build(ids) {
     table?.close();
     table = new Table({
@@ -40,12 +45,7 @@ export default function partitions(page) {
         ...ids.map((id) => ({
           title: `Broker ${id}`,
           of: (row) => partitionsOf(row).map((entry) => [entry.leader, entry.replicas, entry.isr]),
-          draw: (
-            _,
-            row,
-          ) => (row.partitions > MAX_PARTITIONS_PER_RESPONSE
-            ? h("span", { class: "quiet" }, "too many to show")
-            : cells(partitionsOf(row), id)),
+          draw: (_, row) => squares(row, id),
         })),
         {
           title: "State",
@@ -67,7 +67,7 @@ export default function partitions(page) {
 
   function follow(visibleRows) {
     const names = topicsToRequest(visibleRows);
-    page.follow({
+    const handlers = {
       ...changes,
       "/v1/brokers": (response) => {
         const ids = response.brokers.map((broker) => broker.broker_id).sort((a, b) => a - b);
@@ -76,16 +76,15 @@ export default function partitions(page) {
           build(ids);
         }
       },
-      ...(names.length
-        ? {
-          [`/v1/partitions/health?leaders=1&topics=${names.join(",")}`]: (response) => {
-            for (const name of names) partitionsByTopic.set(name, []);
-            for (const entry of response.partitions) partitionsByTopic.get(entry.topic)?.push(entry);
-            table?.draw();
-          },
-        }
-        : {}),
-    });
+    };
+    if (names.length) {
+      handlers[`/v1/partitions/health?leaders=1&topics=${names.join(",")}`] = (response) => {
+        for (const name of names) partitionsByTopic.set(name, []);
+        for (const entry of response.partitions) partitionsByTopic.get(entry.topic)?.push(entry);
+        table?.draw();
+      };
+    }
+    page.follow(handlers);
   }
 
   page.onStatusChange = () => table?.draw();

@@ -1,6 +1,6 @@
 // The subjects of the schema registry.
 import { h, setChildren } from "../dom.js";
-import { count, plural } from "../format.js";
+import { filtered } from "../format.js";
 import { SUBJECT_COLUMNS } from "../subjects.js";
 import { Table } from "../table.js";
 
@@ -22,12 +22,7 @@ export default function schemas(page) {
     if (!all) return;
     const word = search.value.trim().toLowerCase();
     const rows = all.filter((row) => row.subject.toLowerCase().includes(word));
-    setChildren(
-      countLabel,
-      `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "subject")}${
-        more ? " (list truncated)" : ""
-      }`,
-    );
+    setChildren(countLabel, filtered(rows.length, all.length, "subject") + (more ? " (list truncated)" : ""));
     table.setPartial(more);
     table.set(rows);
   }

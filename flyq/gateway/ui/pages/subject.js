@@ -1,7 +1,7 @@
 // One version of a subject's schema, and its difference from another.
 import { asJson, toBytes } from "../bytes.js";
 import { diffLines } from "../diff.js";
-import { h, pageUrl, setChildren } from "../dom.js";
+import { h, pageUrl, quiet, setChildren } from "../dom.js";
 import { plural } from "../format.js";
 import { get } from "../live.js";
 import { hidden } from "../session.js";
@@ -20,13 +20,9 @@ function linesOf({ schema, references = [] }) {
 }
 
 function description({ version, id, schemaType = "AVRO", deleted, references = [] }) {
-  const links = references.map((
-    { subject, version: number },
-    index,
-  ) => [
-    index ? ", " : " It refers to ",
-    h("a", { href: pageUrl(["schemas", subject], { version: number }) }, subject),
-  ]);
+  const link = (target) =>
+    h("a", { href: pageUrl(["schemas", target.subject], { version: target.version }) }, target.subject);
+  const links = references.map((target, index) => [index ? ", " : " It refers to ", link(target)]);
   return [
     `Version ${version} has the ID ${id} and the format ${FORMATS[schemaType]}.`,
     deleted && " It is deleted.",
@@ -37,14 +33,12 @@ function description({ version, id, schemaType = "AVRO", deleted, references = [
 
 function comparison(shown, other) {
   if (!other) {
-    return [h("p", { class: "quiet" }, description(shown)), h("pre", { class: "content" }, linesOf(shown).join("\n"))];
+    return [quiet(description(shown)), h("pre", { class: "content" }, linesOf(shown).join("\n"))];
   }
   const lines = diffLines(linesOf(other), linesOf(shown));
   const total = (wanted) => lines.filter(([mark]) => mark === wanted).length;
   return [
-    h(
-      "p",
-      { class: "quiet" },
+    quiet(
       description(shown),
       ` Compared with version ${other.version}, it adds ${plural(total("+"), "line")} and removes ${total("-")}.`,
     ),

@@ -1,5 +1,5 @@
 // A topic's partitions and configuration.
-import { h, pageUrl, setChildren } from "../dom.js";
+import { button, h, pageUrl, quiet, setChildren } from "../dom.js";
 import { bytes, count, duration, formatTime, plural } from "../format.js";
 import { GROUP_COLUMNS } from "../lag.js";
 import { get } from "../live.js";
@@ -125,6 +125,10 @@ function groupsOf(page, path) {
   });
 }
 
+/** A subject can also be named after the topic and a record's qualified name. */
+const belongsTo = (subject, name) =>
+  topicOf(subject) === name || (!topicOf(subject) && !subject.includes("-", name.length + 1));
+
 /** The topic's subjects. The section is absent if there are none. */
 function subjectsOf(page, name) {
   const table = new Table({ label: "Subjects", key: (row) => row.subject, columns: SUBJECT_COLUMNS });
@@ -132,12 +136,7 @@ function subjectsOf(page, name) {
   page.cleanups.push(() => table.close());
   return polled(page, node, async () => {
     const { subjects } = await get(`/v1/subjects?prefix=${encodeURIComponent(`${name}-`)}`);
-    // A subject can also be named after the topic and a record's qualified name.
-    table.set(
-      subjects.filter(({ subject }) =>
-        topicOf(subject) === name || (!topicOf(subject) && !subject.includes("-", name.length + 1))
-      ),
-    );
+    table.set(subjects.filter(({ subject }) => belongsTo(subject, name)));
     node.hidden = !table.rows.length;
   });
 }
@@ -149,39 +148,49 @@ function settingsOf(page, path) {
     const { configs, readable_configs: readable } = await get(path);
     const entries = Object.entries(configs);
     const overridden = entries.filter(([, entry]) => entry.origin !== "default");
-    const line = (
-      [key, entry],
-    ) => [h("code", {}, key), [
-      entry.value || "–",
-      key in readable && ` (${readable[key]})`,
-      entry.origin !== "default" && h("span", { class: "quiet" }, ` · ${entry.origin}`),
-    ]];
-    setChildren(
-      changed,
-      overridden.length
-        ? definitionList(overridden.map(line))
-        : h("p", { class: "quiet" }, "All settings have their defaults."),
-    );
+    const line = ([key, entry]) => {
+      const origin = entry.origin !== "default" && h("span", { class: "quiet" }, ` · ${entry.origin}`);
+      return [h("code", {}, key), [entry.value || "–", key in readable && ` (${readable[key]})`, origin]];
+    };
+    if (overridden.length) setChildren(changed, definitionList(overridden.map(line)));
+    else setChildren(changed, quiet("All settings have their defaults."));
     setChildren(all, definitionList(entries.map(line)));
     node.hidden = false;
   });
 }
 
 /** Show the last stable offset too, while a transaction holds back consumers. */
-const highWatermark = (
-  [high, stable],
-  row,
-) => [
-  count(high),
-  stable >= 0 && stable < high &&
-  [
-    " ",
-    h("a", {
-      href: pageUrl(["transactions"], { search: `${row.topic}-${row.partition}` }),
-      title: "Consumers wait here for a transaction",
-    }, `(stable to ${count(stable)})`),
-  ],
-];
+function highWatermark([high, stable], row) {
+  const isHeldBack = stable >= 0 && stable < high;
+  if (!isHeldBack) return count(high);
+  const href = pageUrl(["transactions"], { search: `${row.topic}-${row.partition}` });
+  const link = h("a", { href, title: "Consumers wait here for a transaction" }, `(stable to ${count(stable)})`);
+  return [count(high), " ", link];
+}
+
+function followerLag([broker, records, ms]) {
+  const time = ms > 1000 ? `, ${duration(ms)}` : "";
+  return `broker ${broker}: ${records < 0 ? "unknown" : plural(records, "record")}${time}`;
+}
+
+function replicaLag(followers) {
+  const lags = followers.map(([, records]) => records);
+  const text = lags.some((lag) => lag < 0) ? "unknown" : count(Math.max(0, ...lags));
+  return h("span", { title: followers.map(followerLag).join("\n") }, text);
+}
+
+/** The page's subtitle. It has totals only once the logs of all partitions are known. */
+function totals(partitionCount, logs) {
+  const parts = [plural(partitionCount, "partition")];
+  if (logs.size >= partitionCount) {
+    const sum = (field) => [...logs.values()].reduce((total, log) => total + field(log), 0);
+    const offsets = sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low));
+    const remote = sum((log) => log.remote_size ?? 0);
+    parts.push(plural(offsets, "offset"), bytes(sum((log) => log.size)));
+    if (remote) parts.push(`${bytes(remote)} remote`);
+  }
+  return parts.join(" · ");
+}
 
 export default async function topic(page) {
   const name = page.path[1];
@@ -207,6 +216,14 @@ export default async function topic(page) {
     page.remember({ open: [...open.keys()].join() });
     table.draw();
   };
+  const expander = ([partition, expanded]) => {
+    const click = () => {
+      toggle(partition);
+      table.focus(table.rows.findIndex((row) => row.partition === partition));
+    };
+    const props = { class: "plain", "aria-expanded": String(expanded), title: "Segments and indexes" };
+    return button(props, click, `${expanded ? "\u25be" : "\u25b8"} ${partition}`);
+  };
   const followerLags = (row) => row.followers.map((entry) => [entry.broker_id, entry.lag_records, entry.caught_up_ms]);
   const table = new Table({
     label: "Partitions",
@@ -220,19 +237,7 @@ export default async function topic(page) {
       {
         title: "Partition",
         of: (row) => [row.partition, open.has(row.partition)],
-        draw: ([partition, expanded]) =>
-          h("button", {
-            type: "button",
-            class: "plain",
-            "aria-expanded": String(expanded),
-            title: "Segments and indexes",
-            on: {
-              click: () => {
-                toggle(partition);
-                table.focus(table.rows.findIndex((row) => row.partition === partition));
-              },
-            },
-          }, `${expanded ? "\u25be" : "\u25b8"} ${partition}`),
+        draw: expander,
         by: (row) => row.partition,
       },
       { title: "Replicas", of: (row) => [row.leader, row.replicas, row.isr], draw: (_, row) => replicas(row) },
@@ -255,15 +260,7 @@ export default async function topic(page) {
         title: "Replica lag",
         numeric: true,
         of: followerLags,
-        draw: (found) => {
-          const lag = Math.max(0, ...found.map(([, records]) => records));
-          const text = found.map(([broker, records, ms]) =>
-            `broker ${broker}: ${records < 0 ? "unknown" : plural(records, "record")}${
-              ms > 1000 ? `, ${duration(ms)}` : ""
-            }`
-          ).join("\n");
-          return h("span", { title: text }, found.some(([, records]) => records < 0) ? "unknown" : count(lag));
-        },
+        draw: replicaLag,
         by: (row) => Math.max(0, ...row.followers.map((entry) => entry.lag_records)),
       },
       {
@@ -289,7 +286,6 @@ export default async function topic(page) {
     table.close();
   });
   page.node.append(table.node);
-  const sum = (field) => [...logs.values()].reduce((total, log) => total + field(log), 0);
   // Request leader details only from the first visible partition on, because there may be thousands.
   function follow(visibleRows) {
     const first = Math.min(...visibleRows.map((row) => row.partition));
@@ -307,21 +303,7 @@ export default async function topic(page) {
           else logs.set(log.partition, log);
         }
         table.draw();
-        setChildren(
-          page.sub,
-          [
-            plural(rows.length, "partition"),
-            ...(logs.size >= rows.length
-              ? [
-                plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"),
-                bytes(sum((log) => log.size)),
-              ]
-              : []),
-            ...(logs.size >= rows.length && sum((log) => log.remote_size ?? 0)
-              ? [`${bytes(sum((log) => log.remote_size ?? 0))} remote`]
-              : []),
-          ].join(" · "),
-        );
+        setChildren(page.sub, totals(rows.length, logs));
       },
     });
   }

@@ -1,6 +1,6 @@
 // The topic list. Log details are requested only for visible rows.
 import { h, pageUrl, setChildren } from "../dom.js";
-import { bytes, bytesPerSecond, count, plural } from "../format.js";
+import { bytes, bytesPerSecond, count, filtered } from "../format.js";
 import { getAll } from "../live.js";
 import { hidden } from "../session.js";
 import { orUnknown, state } from "../status.js";
@@ -26,7 +26,10 @@ export function topicsToRequest(rows) {
   }).map((row) => row.name);
 }
 
-/** Search and filter controls for topics. `onFilter(rows)` receives the matching topics, and `changes` are handlers that keep them current. */
+/**
+ * Search and filter controls for topics. `onFilter(rows)` receives the matching topics, and `changes` are handlers that
+ * keep them current.
+ */
 export function topicPicker(page, onFilter) {
   const countLabel = h("span", { class: "found", "aria-live": "polite" });
   const search = page.searchField("Search topics", show);
@@ -47,16 +50,11 @@ export function topicPicker(page, onFilter) {
   function show() {
     if (!all) return;
     const words = search.value.trim().toLowerCase().split(/\s+/);
-    const rows = all.filter((row) =>
-      words.every((word) => row.name.toLowerCase().includes(word)) && (!problemsOnly.checked || hasProblems(row)) &&
-      (internal.checked || !INTERNAL_TOPICS.has(row.name))
-    );
-    setChildren(
-      countLabel,
-      rows.length === all.length
-        ? plural(all.length, "topic")
-        : `${count(rows.length)} of ${plural(all.length, "topic")}`,
-    );
+    const rows = all
+      .filter((row) => words.every((word) => row.name.toLowerCase().includes(word)))
+      .filter((row) => !problemsOnly.checked || hasProblems(row))
+      .filter((row) => internal.checked || !INTERNAL_TOPICS.has(row.name));
+    setChildren(countLabel, filtered(rows.length, all.length, "topic"));
     onFilter(rows);
   }
   const tools = h(
@@ -77,21 +75,19 @@ export function topicPicker(page, onFilter) {
     lastSummary = summary;
   }
   // The cluster's totals are much smaller than the list.
-  const changes = hidden.has("cluster") ? { "/v1/topics": (response) => loadIfChanged(JSON.stringify(response)) } : {
-    "/v1/cluster": (cluster) =>
-      loadIfChanged(`${cluster.topics} ${cluster.partitions} ${cluster.leaderless} ${cluster.under_replicated}`),
-  };
+  const onTotals = (cluster) =>
+    loadIfChanged(`${cluster.topics} ${cluster.partitions} ${cluster.leaderless} ${cluster.under_replicated}`);
+  const onList = (response) => loadIfChanged(JSON.stringify(response));
+  const changes = hidden.has("cluster") ? { "/v1/topics": onList } : { "/v1/cluster": onTotals };
   return { tools, changes };
 }
 
 /** A status badge from a topic's counts of leaderless and under-replicated partitions. */
-export const summary = (
-  [leaderless, underReplicated],
-) => (leaderless
-  ? state("bad", `${count(leaderless)} without leader`)
-  : underReplicated
-  ? state("warn", `${count(underReplicated)} under-replicated`)
-  : state("ok", "in sync"));
+export function summary([leaderless, underReplicated]) {
+  if (leaderless) return state("bad", `${count(leaderless)} without leader`);
+  if (underReplicated) return state("warn", `${count(underReplicated)} under-replicated`);
+  return state("ok", "in sync");
+}
 
 /**
  * Offset range, size and write rate of topics. Compaction leaves gaps, so the range is not a record count.
@@ -182,17 +178,14 @@ export default function topics(page) {
   page.onStatusChange = () => table.draw();
   const follow = (rows) => {
     const names = topicsToRequest(rows);
-    page.follow({
-      ...changes,
-      ...(names.length
-        ? {
-          [`/v1/partitions?topics=${names.join(",")}`]: (response) => {
-            sizes.add(response.partitions);
-            table.draw();
-          },
-        }
-        : {}),
-    }, 2);
+    const handlers = { ...changes };
+    if (names.length) {
+      handlers[`/v1/partitions?topics=${names.join(",")}`] = (response) => {
+        sizes.add(response.partitions);
+        table.draw();
+      };
+    }
+    page.follow(handlers, 2);
   };
   page.cleanups.push(() => {
     clearTimeout(debounceTimer);

@@ -1,7 +1,7 @@
 // Unfinished transactions, oldest first.
 import { abortCommand } from "../command.js";
 import { h, pageUrl, setChildren } from "../dom.js";
-import { count, duration, plural } from "../format.js";
+import { count, duration, filtered } from "../format.js";
 import { SelectedRow } from "../selected.js";
 import { hidden } from "../session.js";
 import { definitionList, state } from "../status.js";
@@ -14,20 +14,16 @@ const partitionName = ({ topic, partition }) => `${topic}-${partition}`;
 
 function partitionLinks(partitions, limit) {
   if (!partitions.length) return "–";
-  const links = partitions.slice(0, limit).map((
-    entry,
-    index,
-  ) => [index ? ", " : "", h("a", { href: pageUrl(["topics", entry.topic]) }, partitionName(entry))]);
+  const link = (entry) => h("a", { href: pageUrl(["topics", entry.topic]) }, partitionName(entry));
+  const links = partitions.slice(0, limit).map((entry, index) => [index ? ", " : "", link(entry)]);
   return [links, partitions.length > limit && ` and ${count(partitions.length - limit)} more`];
 }
 
 function badge([name, problems]) {
-  const kind = problems.some((problem) => problem.kind === "transaction-markers")
-    ? "bad"
-    : problems.length
-    ? "warn"
-    : "ok";
-  return state(kind, problems.length ? `${name}, overdue` : name, problems.map((problem) => problem.reason).join("\n"));
+  const reasons = problems.map((problem) => problem.reason).join("\n");
+  if (!problems.length) return state("ok", name, reasons);
+  const lacksMarkers = problems.some((problem) => problem.kind === "transaction-markers");
+  return state(lacksMarkers ? "bad" : "warn", `${name}, overdue`, reasons);
 }
 
 function details(row, isPartial) {
@@ -78,13 +74,7 @@ export default function transactions(page) {
         title: "ID",
         wraps: true,
         of: (row) => row.transactional_id,
-        draw: (name, row) =>
-          h("button", {
-            type: "button",
-            class: "plain",
-            title: "Show details",
-            on: { click: (event) => panel.select(row.transactional_id, event.currentTarget) },
-          }, name),
+        draw: (name, row) => panel.button(row.transactional_id, name),
         by: (row) => row.transactional_id,
       },
       { title: "State", of: (row) => [row.state, row.problems], draw: badge, by: (row) => row.state },
@@ -117,12 +107,7 @@ export default function transactions(page) {
     const rows = all.filter((row) =>
       [row.transactional_id, ...row.partitions.map(partitionName)].some((text) => text.toLowerCase().includes(word))
     );
-    setChildren(
-      countLabel,
-      `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "transaction")}${
-        more ? " (list truncated)" : ""
-      }`,
-    );
+    setChildren(countLabel, filtered(rows.length, all.length, "transaction") + (more ? " (list truncated)" : ""));
     table.setPartial(more);
     table.set(rows);
     panel.draw();
