@@ -17,7 +17,7 @@ from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.headline.command import positive
 from bench.options import Options
 from bench.table import format_number, text_table
-from bench.uses import commands, frames, outbox, schemas
+from bench.uses import commands, frames, http_produce, outbox, schemas, sessions
 from bench.uses.row import Programs, Setup, milliseconds
 from bench.uses.schema_orders import OverlappingOrder, TaggedOrder, UntaggedOrder
 
@@ -27,13 +27,16 @@ HEADER = ("Row", "ms", "Compared with", "ms", "Ratio", "Target")
 class Row(NamedTuple):
     build: Callable[[Setup], Programs]
     compared_with: str
-    target: float
+    target: float | None = None
 
 
 ROWS = {
     "outbox": Row(outbox.backlog, "select, produce and delete", 3.5),
     "describe": Row(commands.describe_topics, "--format json", 1.2),
     "polars": Row(frames.avro_into_polars, "read_avro of one known schema", 1.2),
+    "publish": Row(partial(sessions.publish_many, adds_first=False), "events as ORM objects"),
+    "publish-after-adding": Row(partial(sessions.publish_many, adds_first=True), "events as ORM objects"),
+    "http-produce": Row(http_produce.produce, "send_many"),
     "send-avro-tagged": Row(partial(schemas.send, TaggedOrder, "avro"), "confluent-kafka's serializer", 1.3),
     "send-avro-untagged": Row(partial(schemas.send, UntaggedOrder, "avro"), "confluent-kafka's serializer", 1.3),
     "send-avro-overlapping": Row(partial(schemas.send, OverlappingOrder, "avro"), "confluent-kafka's serializer", 1.3),
@@ -55,7 +58,7 @@ def measure_row(name: str, options: argparse.Namespace, cluster: FlyqCluster) ->
         pair = programs.use, programs.by_hand
         turns = [[milliseconds(programs, each, broker) for each in pair] for _ in range(options.turns)]
     cost, bound = (format_number(median(column)) for column in zip(*turns, strict=True))
-    return name, cost, row.compared_with, bound, format_number(median(a / b for a, b in turns)), f"{row.target:g}"
+    return name, cost, row.compared_with, bound, format_number(median(a / b for a, b in turns)), str(row.target or "")
 
 
 async def measure(name: str, options: argparse.Namespace, directory: Path) -> tuple[str, ...]:
