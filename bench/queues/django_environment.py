@@ -17,7 +17,7 @@ PYTHON, DJANGO = "3.13", "6.1.4"
 def django_python() -> str:
     """Return an interpreter with Django, Celery and FlyQ's dependencies. FlyQ itself comes from the source tree."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    packages = [f"django=={DJANGO}", CELERY, *project["dependencies"], *project["optional-dependencies"]["fast"]]
+    packages = [f"django=={DJANGO}", CELERY, *project["dependencies"]]
 
     def fetch(directory: Path) -> None:
         run([optimized_python(PYTHON), "-m", "venv", "env"], directory)

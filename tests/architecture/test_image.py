@@ -37,7 +37,7 @@ def pinned(name: str) -> dict[str, str]:
     [
         (
             "requirements.txt",
-            [*PROJECT["project"]["dependencies"], *EXTRAS["fast"], *EXTRAS["schema"], *EXTRAS["cloud"]],
+            [*PROJECT["project"]["dependencies"], *EXTRAS["schema"], *EXTRAS["cloud"]],
         ),
         ("requirements-build.txt", [*PROJECT["build-system"]["requires"], *CORE_REQUIRES]),
     ],

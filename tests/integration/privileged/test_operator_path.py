@@ -63,7 +63,7 @@ class Site:
         self._directory, self._network = directory, network
         self.machines: dict[int, Machine] = {}
         self.followed: set[tuple[str, str]] = set()
-        build_image(directory / "image", "fast", "schema")
+        build_image(directory / "image", "schema")
         self._wheel = wheel
 
     def boot(self, *numbers: int) -> None:
