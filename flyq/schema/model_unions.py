@@ -69,6 +69,7 @@ class ModelUnions:
         self._root, nodes = core_schema, list(core_nodes(core_schema))
         self._by_reference = {node["ref"]: node for node in nodes if "ref" in node}
         self._fields = [(_names(name, field), field) for node in nodes for name, field in _fields(node).items()]
+        self._has_floats_as_text = any(node.get("config", {}).get("ser_json_inf_nan") == "strings" for node in nodes)
         changed = set(map(id, self._within(filter(_changes_data, nodes), enters_fields=True)))
         unions = [node for node in nodes if node["type"] in _UNIONS]
         self._clear = {id(union): self._clear_members(union) for union in unions if id(union) not in changed}
@@ -126,7 +127,7 @@ class ModelUnions:
         choices = [self._unwrapped(choice) for choice in _choices(union)]
         if all(choice.keys() <= {"type", "metadata"} and choice["type"] in _SCALARS for choice in choices):
             is_exact = union.get("mode", "smart") == "smart" and choices == _choices(union)
-            return [_SCALARS[choice["type"]] for choice in choices] if is_exact else []
+            return [_SCALARS[each["type"]] for each in choices] if is_exact and not self._has_floats_as_text else []
         members = list(map(_member, choices))
         by_class = {member.kind: member for member in members if member}  # a discriminator repeats one for each tag
         is_clear = all(members) and all(one.refuses(other) for one, other in permutations(by_class.values(), 2))

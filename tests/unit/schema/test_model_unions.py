@@ -50,6 +50,10 @@ class Closed(BaseModel):
     kind: Literal["closed"] = "closed"
 
 
+class Tree(BaseModel, defer_build=True):
+    children: "list[Tree | Card]"
+
+
 def holder(kind, **others):
     return create_model("Holder", part=(kind, ...), **{name: (other, ...) for name, other in others.items()})
 
@@ -167,6 +171,20 @@ def test_a_clear_union_is_not_read_back(form, kind, part):
 )
 def test_a_union_that_may_change_a_value_is_unclear(kind):
     assert ModelUnions(TypeAdapter(holder(kind)).core_schema).has_unclear
+
+
+def test_an_infinity_that_would_be_read_as_text_is_refused():
+    model = create_model("Holder", __config__={"ser_json_inf_nan": "strings"}, part=(float | str, ...))
+    with pytest.raises(ValueError, match="is float, but would be read as str"):
+        encoder(codecs.schema(model, format="json"))(model(part=float("inf")))
+
+
+@pytest.mark.parametrize("form", ["avro", "json"])
+def test_a_recursive_model_with_a_deferred_build_keeps_its_classes(form):
+    value = Tree(children=[Card(number="1"), Tree(children=[])])
+    codec = codecs.schema(Tree, format=form)
+    with patch.object(unions, "check_classes", side_effect=AssertionError):
+        assert decoder(codec, codec)(encoder(codec)(value)) == value
 
 
 def test_a_union_is_found_in_a_field_with_a_name_of_pydantics_schemas():
