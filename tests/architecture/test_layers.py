@@ -99,6 +99,7 @@ def test_broken_imports_are_found(modules, tmp_path: Path) -> None:
         empty.parent.mkdir(parents=True, exist_ok=True)
         empty.touch()
     (package / "model" / "bad.py").write_text("import flyq.storage\n")
+    (package / "client/admin/backups.py").write_text("import flyq.backup.info\n")  # an exception must be in use
     (tmp_path / "pyproject.toml").write_text((ROOT / "pyproject.toml").read_text())
     lint = Path(sys.executable).parent / "lint-imports"
     run = subprocess.run([lint, "--no-cache"], cwd=tmp_path, capture_output=True, text=True, check=False, timeout=300)

@@ -111,8 +111,11 @@ class Registry(ABC):
             FlyqError: `AuthenticationFailed`, `NotAuthorized`, `InvalidSchema`, or else `RegistryRefused`. Like
                 `NotRegistered`, they have the detail `error_code`.
         """
+        return await self._ask_until(self.timeout if retry else 0, request, body)
+
+    async def _ask_until(self, seconds: float, request: Request, body: Any) -> Any:
         loop, pause = asyncio.get_running_loop(), _FIRST_PAUSE
-        deadline = loop.time() + (self.timeout if retry else 0)
+        deadline = loop.time() + seconds
         while True:
             try:
                 result = await self._ask_each(request, body)
