@@ -11,7 +11,7 @@ import pytest
 import sqlalchemy as sa
 
 from flyq import Schedule, TopicPartition
-from flyq.dead_letters.reading import read_range
+from flyq.dead_letters.reading import LetterReader
 from flyq.errors import NotAuthorized
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables, publish
@@ -73,7 +73,7 @@ async def keys(operator):
     tp = TopicPartition("orders", 0)
     async with operator.consumer() as reader:
         end = (await reader.end_offsets([tp]))[tp]
-        return [int(record.key) async for record in read_range(operator, reader, tp, 0, end)]
+        return [int(record.key) async for record in LetterReader(operator, print).read_range(reader, tp, 0, end)]
 
 
 @pytest.mark.heavy
