@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
-from flyq.model import reasons
+from flyq.health import codes
 from flyq.model.units import counted, short_seconds
 
 if TYPE_CHECKING:
@@ -54,9 +54,9 @@ def slow_broker_notices(
             setting = "" if also_slow or broker.suspension else " or the setting broker.auto_demote"
             parts.append(f"writes wait for it until `{command}`{setting} demotes it")
             parts += [suspension_text(broker)] if broker.suspension else []
-        notices.append((reasons.SLOW_BROKER, "; ".join(parts)))
+        notices.append((codes.SLOW_BROKER, "; ".join(parts)))
     if broker.demoted == OPERATOR:
-        notices.append((reasons.BROKER_DEMOTED, f"an operator has demoted the broker; `{command} --cancel` returns it"))
+        notices.append((codes.BROKER_DEMOTED, f"an operator has demoted the broker; `{command} --cancel` returns it"))
     if broker.demoted and notices and (backlog := _backlog_text(broker, partitions)):
         code, text = notices.pop()  # the notice that states the demotion
         notices.append((code, f"{text}. {backlog}"))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flyq.model.reports.client_problems import FENCED, INVALID, LOGIN, PERMISSION, SIZE
+from flyq.health.client_problems import FENCED, INVALID, LOGIN, PERMISSION, SIZE
 from flyq.model.security import ANONYMOUS
 
 MIN_OCCASIONS = 3

@@ -20,7 +20,7 @@ CYTHON = {
 }
 REPORTING = {
     "flyq/broker/monitoring/describe_broker.py",
-    "flyq/cli/doctor/facts.py",
+    "flyq/cli/doctor/collector.py",
     "flyq/cli/root.py",
     "flyq/host/__init__.py",
     "flyq/host/accelerator.py",

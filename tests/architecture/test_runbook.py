@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from flyq.broker.services import partition_health
-from flyq.model import reasons
-from flyq.model.reasons import CODES
+from flyq.health import codes
+from flyq.health.codes import CODES
 
 pytestmark = pytest.mark.interpreted
 
@@ -52,7 +52,7 @@ def used_names() -> set[str]:
         imported = {
             alias.name
             for node in ast.walk(tree)
-            if isinstance(node, ast.ImportFrom) and node.module == "flyq.model.reasons"
+            if isinstance(node, ast.ImportFrom) and node.module == "flyq.health.codes"
             for alias in node.names
         }
         imports_it = any(
@@ -81,16 +81,16 @@ def test_every_used_code_is_in_the_table() -> None:
 def test_the_protocol_names_the_kinds() -> None:
     protocol = (ROOT / "docs" / "reference" / "protocol-messages.md").read_text()
     for code in (
-        reasons.OFFLINE,
-        reasons.LEADERLESS,
-        reasons.UNDER_MIN_ISR,
-        reasons.UNDER_REPLICATED,
-        reasons.FOLLOWER_LAG,
+        codes.OFFLINE,
+        codes.LEADERLESS,
+        codes.UNDER_MIN_ISR,
+        codes.UNDER_REPLICATED,
+        codes.FOLLOWER_LAG,
     ):
         assert f"`{code}`" in protocol
 
 
 def test_link_to_an_entry() -> None:
-    file, _, code = reasons.runbook(reasons.CLOCK).partition("#")
+    file, _, code = codes.runbook(codes.CLOCK).partition("#")
     assert (ROOT / file).is_file()
     assert code in ENTRIES

@@ -6,7 +6,7 @@ import contextlib
 import re
 from typing import NamedTuple
 
-from flyq.model import reasons
+from flyq.health import codes
 from tests.chaos.context import NoEffect
 from tests.chaos.network import dropping
 from tests.chaos.ports import port_number
@@ -60,7 +60,7 @@ async def cut(context, links):
     ]
     async with dropping(links.node, *rules):
         # A broker that has lost both ports to the controller looks dead.
-        yield {reasons.LINK_DOWN, *[reasons.BROKER_FENCED] * (len(links.ports) > 1)}
+        yield {codes.LINK_DOWN, *[codes.BROKER_FENCED] * (len(links.ports) > 1)}
 
 
 @contextlib.asynccontextmanager
@@ -70,6 +70,6 @@ async def delay(context, links):
     context.log(f"delaying {links}")
     selectors = [("to", other.host, side, number) for other, _, side, number in links.selectors(context)]
     with delayed.applied(context.network.names[links.node.node_id], links.node.host, *selectors):
-        yield {reasons.SLOW_LINK}
+        yield {codes.SLOW_LINK}
     if not delayed.packets:
         raise NoEffect("no packet was delayed")

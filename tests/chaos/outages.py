@@ -14,7 +14,7 @@ import time
 from functools import partial
 
 import flyq
-from flyq.model import reasons
+from flyq.health import codes
 from flyq.model.errors import TopicExists, UnknownTopic
 from flyq.storage.journal.file import JOURNAL_FILE
 from tests.chaos import disks, links, reports
@@ -202,7 +202,7 @@ async def _check_service(context, step, probe, node, *, quiet, shown_by=None, ch
     healthy_node = context.cluster.others(node)[0]
     shown_by = shown_by or reports.about_broker(node.node_id)
     if check_stall:
-        stall = reports.about_code(node.node_id, reasons.DISK_STALLED)
+        stall = reports.about_code(node.node_id, codes.DISK_STALLED)
         expected = check_stall(context, step, healthy_node, stall, until=end)
     else:
         expected = reports.expect_shown(context, step, healthy_node, shown_by)

@@ -9,28 +9,28 @@ import sys
 import time
 from typing import NamedTuple
 
-from flyq.model import reasons
+from flyq.health import codes
 from tests.support.commands import environment
 
 SHOW_SECONDS = 30.0
 CLEAR_SECONDS = 90.0
 UNRELATED = frozenset({
     # The test's setup and load.
-    reasons.PLAIN_TEXT, reasons.FILESYSTEM, reasons.RISKY_CONFIG, reasons.LOOP_LAG, reasons.CONSUMER_LAG,
-    reasons.BROKER_LOSS,
+    codes.PLAIN_TEXT, codes.FILESYSTEM, codes.RISKY_CONFIG, codes.LOOP_LAG, codes.CONSUMER_LAG,
+    codes.BROKER_LOSS,
     # The queue workloads include jobs that always fail.
-    reasons.DEAD_LETTERS,
+    codes.DEAD_LETTERS,
     # Earlier faults can leave these behind.
-    reasons.SLOW_FSYNC, reasons.QUARANTINED, reasons.DAMAGED_DATA, reasons.COMPACTION, reasons.DATA_LOSS,
-    reasons.RECORDS_SET_ASIDE,
+    codes.SLOW_FSYNC, codes.QUARANTINED, codes.DAMAGED_DATA, codes.COMPACTION, codes.DATA_LOSS,
+    codes.RECORDS_SET_ASIDE,
 })  # fmt: skip
 """Codes that neither show an impaired broker nor have to clear after it has recovered."""
 _GAUGES = {
-    "flyq_cluster_brokers_impaired": reasons.DISK_STALLED,
-    "flyq_partitions_data_loss": reasons.DATA_LOSS,
-    "flyq_partitions_leaderless": reasons.LEADERLESS,
-    "flyq_partitions_under_min_isr": reasons.UNDER_MIN_ISR,
-    "flyq_partitions_under_replicated": reasons.UNDER_REPLICATED,
+    "flyq_cluster_brokers_impaired": codes.DISK_STALLED,
+    "flyq_partitions_data_loss": codes.DATA_LOSS,
+    "flyq_partitions_leaderless": codes.LEADERLESS,
+    "flyq_partitions_under_min_isr": codes.UNDER_MIN_ISR,
+    "flyq_partitions_under_replicated": codes.UNDER_REPLICATED,
 }
 _HTTP_SECONDS = 30.0
 _ABSENCE_PAUSE_SECONDS = 3.0
@@ -111,7 +111,7 @@ def metric_problems(broker, text):
         elif value and name in _GAUGES:
             found.append(Problem(_GAUGES[name], name))
     if values.get("flyq_cluster_brokers", 0) < values.get("flyq_cluster_brokers_configured", 0):
-        found.append(Problem(reasons.BROKER_FENCED, "flyq_cluster_brokers"))
+        found.append(Problem(codes.BROKER_FENCED, "flyq_cluster_brokers"))
     return found
 
 
@@ -123,7 +123,7 @@ async def _metrics(cluster, node):
         if status == 200:
             found += metric_problems(each.node_id, text)
         elif each.running:  # Prometheus shows this as `up == 0`. For a dead broker, the others' metrics must show it.
-            found.append(Problem(reasons.BROKER_UNREACHABLE, f"broker {each.node_id}"))
+            found.append(Problem(codes.BROKER_UNREACHABLE, f"broker {each.node_id}"))
     return found
 
 
@@ -150,7 +150,7 @@ def about_code(broker, code):
 def about_loss(tp):
     """Select the problems that show that this partition lost records. Metrics do not name the partition."""
     name = re.compile(rf"(?<![\w.-]){re.escape(str(tp))}\b|^flyq_partitions_data_loss$")
-    return lambda problem: problem.code == reasons.DATA_LOSS and bool(name.search(problem.text))
+    return lambda problem: problem.code == codes.DATA_LOSS and bool(name.search(problem.text))
 
 
 def about_availability(problem):

@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 
 import flyq
+from flyq.health import codes
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model import reasons
 from flyq.storage.datadir.set_aside import acknowledge_tail, find_tails
 from flyq.storage.tools import offline
 from tests.chaos import reports
@@ -164,8 +164,8 @@ def _kept_values(node, topic):
     fs = OsFileSystem()
     tails = [tail for tail in find_tails(fs, str(node.data)) if tail.topic == topic and not tail.acknowledged]
     directories = {
-        reasons.RECORDS_SET_ASIDE: [tail.path for tail in tails],
-        reasons.QUARANTINED: {str(file.parent) for file in node.data.glob(f"quarantine/*/{topic}*/*.log")},
+        codes.RECORDS_SET_ASIDE: [tail.path for tail in tails],
+        codes.QUARANTINED: {str(file.parent) for file in node.data.glob(f"quarantine/*/{topic}*/*.log")},
     }
     return {
         code: {
@@ -217,9 +217,7 @@ async def _acknowledge_tails(context, step):
         for tail in tails:
             acknowledge_tail(fs, tail)
         if tails:
-            await reports.expect_cleared(
-                context, step, node, reports.about_code(node.node_id, reasons.RECORDS_SET_ASIDE)
-            )
+            await reports.expect_cleared(context, step, node, reports.about_code(node.node_id, codes.RECORDS_SET_ASIDE))
 
 
 FAULTS = {"reverted-disk": revert_one}

@@ -7,7 +7,7 @@ import os
 from functools import partial
 from pathlib import Path
 
-from flyq.model import reasons
+from flyq.health import codes
 from tests.chaos.context import RECOVERY_SECONDS, FaultContext
 from tests.chaos.schedule import Step
 from tests.support.clusters.cluster import Node, ProcessCluster
@@ -31,7 +31,7 @@ def _lost_list(cluster_directory: Path) -> Path:
 
 async def _reports_store(node: Node, expected: bool) -> bool:
     status, text = await node.get("/metrics", timeout=10)
-    return status == 200 and (f'flyq_health_problems{{code="{reasons.REMOTE_STORE}"}}' in text) == expected
+    return status == 200 and (f'flyq_health_problems{{code="{codes.REMOTE_STORE}"}}' in text) == expected
 
 
 async def store_outage(context: FaultContext, step: Step) -> None:

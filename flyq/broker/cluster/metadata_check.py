@@ -17,13 +17,14 @@ from typing import Any
 import msgspec
 
 from flyq.broker.cluster.cluster_consensus import Calls
+from flyq.health import codes
 from flyq.host.clock import Clock
 from flyq.host.concurrency.tasks import start_loop
 from flyq.host.filesystem import Buffer, FileSystem, write_durably
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.metadata.snapshot.checksum import ImageChecksum
-from flyq.model import cbor, reasons
+from flyq.model import cbor
 from flyq.model.errors import CorruptState, FlyqError, InvalidRequest, UnsupportedVersion
 from flyq.replica.peers.calls import Method
 
@@ -168,7 +169,7 @@ class MetadataCheck:
                     return (
                         f"this broker's metadata at index {index} differs from that of voters {majority}, probably "
                         "because a data directory was restored or copied. Keep this directory: it may hold "
-                        f"acknowledged data that the others lack. See {reasons.runbook(reasons.METADATA_DIFFERS)}"
+                        f"acknowledged data that the others lack. See {codes.runbook(codes.METADATA_DIFFERS)}"
                     )
             # Retry at a checkpoint only if a voter responded that it has no image at this index (None). A retry cannot
             # help with voters that are down or run an old release.

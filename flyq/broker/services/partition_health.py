@@ -10,10 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.metadata.image.leaderless import describe_broker, unfenced, why_leaderless
-from flyq.model import standby, topic_config
-from flyq.model.reasons import (
+from flyq.health.codes import (
     DATA_LOSS,
     FOLLOWER_LAG,
     IMPORTING,
@@ -24,6 +21,9 @@ from flyq.model.reasons import (
     UNDER_MIN_ISR,
     UNDER_REPLICATED,
 )
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.metadata.image.leaderless import describe_broker, unfenced, why_leaderless
+from flyq.model import standby, topic_config
 from flyq.model.slow_broker import LAG_SECONDS
 
 

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from flyq.cli.common.output import note
-from flyq.cli.state.hosts import Hosts, hosts_as_racks, registered_hosts
-from flyq.cli.state.voters import RAISE_REPLICATION
+from flyq.health.hosts import Hosts, hosts_as_racks, registered_hosts
+from flyq.health.voters import RAISE_REPLICATION
 from flyq.model.errors import FlyqError
 from flyq.model.listeners import CLIENT
 from flyq.model.racks import Racks, choose_voters

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from flyq.cli.common.output import note
 from flyq.cli.state.hidden_topics import count_hidden_topics
-from flyq.cli.state.hosts import hosts_as_racks, registered_hosts
 from flyq.cli.state.placement import group_warnings, leader_warnings, loss_warnings
+from flyq.health.hosts import hosts_as_racks, registered_hosts
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.reports.survival import Layout, partitions_of

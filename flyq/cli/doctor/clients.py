@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, Finding
+from flyq.cli.doctor.collector import Facts
+from flyq.health.finding import INFO, Finding
 
 
 def notices(facts: Facts) -> Iterator[Finding]:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import OK, WARNING, Finding
-from flyq.model import reasons as codes
+from flyq.cli.doctor.collector import Facts
+from flyq.health import codes
+from flyq.health.finding import OK, WARNING, Finding
+from flyq.health.setting_differences import oauth_differences
 from flyq.model.reports.limits import abbreviate
-from flyq.model.reports.setting_differences import oauth_differences
 
 _ADVICE = "give all brokers the same [oauth] sections, and restart those that change"
 

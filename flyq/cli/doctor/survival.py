@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.state.voters import current_voters
+from flyq.cli.doctor.collector import Facts
+from flyq.health.voters import current_voters
 from flyq.model.reports.survival import Layout, partitions_of
 
 

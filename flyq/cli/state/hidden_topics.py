@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from flyq.model import reasons as codes
+from flyq.health import codes
 from flyq.model.names import is_internal
 
 if TYPE_CHECKING:

@@ -12,6 +12,7 @@ from flyq.client.admin.topics import config_strings
 from flyq.client.arguments import checked_methods, to_ms
 from flyq.client.cluster.connection import Connection
 from flyq.client.options import TopicConfigs
+from flyq.health.codes import QUORUM, runbook
 from flyq.model.errors import (
     BrokerShuttingDown,
     BrokerUnreachable,
@@ -29,7 +30,6 @@ from flyq.model.messages import broker as b
 from flyq.model.messages import clients as cl
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
-from flyq.model.reasons import QUORUM, runbook
 from flyq.model.reports.client_list import ClientList, merge_clients, request_for
 from flyq.protocol import apis
 

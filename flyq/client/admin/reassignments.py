@@ -15,6 +15,7 @@ from flyq.client.admin.partitions import PartitionAdmin
 from flyq.client.admin.planner import Planner
 from flyq.client.arguments import checked_methods, to_ms, to_seconds
 from flyq.client.cluster.connection import Connection
+from flyq.health.codes import LEADERLESS, OFFLINE, REASSIGNMENT_STUCK
 from flyq.host.concurrency.own_thread import in_own_thread
 from flyq.model.disk_headroom import usable_bytes
 from flyq.model.errors import (
@@ -32,7 +33,6 @@ from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResp
 from flyq.model.messages.cluster import DescribeClusterRequest, PartitionDescription
 from flyq.model.messages.core import LogInfo
 from flyq.model.names import check_changeable
-from flyq.model.reasons import LEADERLESS, OFFLINE, REASSIGNMENT_STUCK
 from flyq.model.units import format_size
 from flyq.protocol import apis
 

@@ -6,11 +6,11 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import json_response, message_to_dict
+from flyq.health.client_problems import client_notices
 from flyq.host.concurrency.pacing import Paced
 from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.messages.clients import DEFAULT_LIMIT, MAX_LIMIT, ClientProblemsRequest
 from flyq.model.reports.client_list import merge_clients, omissions, request_for
-from flyq.model.reports.client_problems import client_notices
 from flyq.net.client_activity import bounded_text
 from flyq.protocol import apis
 

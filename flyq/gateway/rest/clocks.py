@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from flyq.gateway.rest.groups import LagsByLeader, group_path
+from flyq.health.checks.clocks import ClockSkew
+from flyq.health.codes import CLOCK
 from flyq.model.messages.history import GroupTrend
-from flyq.model.reasons import CLOCK
-from flyq.model.reports.clock_skew import ClockSkew
 from flyq.model.reports.group_lag import is_lagging
 from flyq.model.reports.lag_rows import LagTotal
 from flyq.model.reports.limits import abbreviate

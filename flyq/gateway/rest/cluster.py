@@ -15,22 +15,22 @@ from flyq.gateway.responses import error_body, json_response, message_to_dict
 from flyq.gateway.rest.clocks import blame_clocks
 from flyq.gateway.rest.groups import LaggingGroups, RestGroups
 from flyq.gateway.rest.transactions import RestTransactions
+from flyq.health import codes
+from flyq.health.checks.clocks import ClockSkew, clock_skews
+from flyq.health.codes import runbook
+from flyq.health.disks import disk_reasons
+from flyq.health.setting_differences import oauth_differences, setting_differences
 from flyq.host.clock import stopwatch
-from flyq.model import reasons as codes
 from flyq.model.dead_letters import describe_waiting, merge_waiting
 from flyq.model.errors import FlyqError
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages import history as h
-from flyq.model.reasons import runbook
-from flyq.model.reports.clock_skew import ClockSkew, clock_skews
-from flyq.model.reports.disk_health import disk_reasons
 from flyq.model.reports.group_lag import GROUP_LATE_SECONDS, QUEUE_LIMIT_TEXT
 from flyq.model.reports.lag_rules import MAX_NOTICES
 from flyq.model.reports.limits import Priority, fair_share, group_priority
 from flyq.model.reports.retention_notice import missed_notice, retention_notice
-from flyq.model.reports.setting_differences import oauth_differences, setting_differences
 from flyq.model.slow_broker import slow_broker_notices
 from flyq.protocol import apis
 

@@ -12,7 +12,7 @@ from aiohttp import web
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
-from flyq.model import reasons as codes
+from flyq.health import codes
 from flyq.model.errors import FlyqError, InvalidRequest, error_from_code
 from flyq.model.limits import MAX_TRANSACTIONAL_ID
 from flyq.model.messages import transaction as t

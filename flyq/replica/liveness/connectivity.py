@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Set
 from typing import NamedTuple
 
-from flyq.model import reasons
+from flyq.health import codes
 from flyq.net.peer.round_trips import LinkState
 
 FAILING_SECONDS = 0.9
@@ -73,7 +73,7 @@ class Connectivity(NamedTuple):
 
 
 class LinkProblem(NamedTuple):
-    """A link that is down or slow. `code` is from `flyq.model.reasons`."""
+    """A link that is down or slow. `code` is from `flyq.health.codes`."""
 
     code: str
     broker: int
@@ -95,9 +95,9 @@ class LinkReport:
             if broker not in alive:
                 continue
             if state.slow and state.silent < DOWN_SECONDS:
-                code, text = reasons.SLOW_LINK, f"is slow: round trips take at least {state.round_trip:.2f} s"
+                code, text = codes.SLOW_LINK, f"is slow: round trips take at least {state.round_trip:.2f} s"
             elif state.silent >= DOWN_SECONDS:
-                code, text = reasons.LINK_DOWN, "is down, although that broker is running"
+                code, text = codes.LINK_DOWN, "is down, although that broker is running"
             else:
                 continue
             found[LinkProblem(code, broker, port)] = f"the {_PORT_NAMES[port]} port link to broker {broker} {text}"

@@ -17,8 +17,8 @@ import pytest
 
 from flyq.cli.doctor.probes import probe
 from flyq.client.admin.admin import Admin
+from flyq.health.codes import CODES
 from flyq.host import accelerator
-from flyq.model.reasons import CODES
 from tests.support.brokers.admin_brokers import AdminBrokers
 from tests.support.commands import Flyq
 from tests.support.network.closed_port import CLOSED_ADDRESS
@@ -183,14 +183,14 @@ def test_a_broker_that_has_just_stopped_is_not_called_alive(
         return described
 
     monkeypatch.setattr(Admin, "describe_cluster", fence_afterwards)
-    monkeypatch.setattr("flyq.cli.doctor.facts._QUICK_FAILURE_SECONDS", HANG_SECONDS)
-    monkeypatch.setattr("flyq.cli.doctor.facts._FENCING_SECONDS", HANG_SECONDS)
+    monkeypatch.setattr("flyq.cli.doctor.collector._QUICK_FAILURE_SECONDS", HANG_SECONDS)
+    monkeypatch.setattr("flyq.cli.doctor.collector._FENCING_SECONDS", HANG_SECONDS)
     brokers.down(3)
     assert look(flyq, brokers, codes=(10,))["advertised-unreachable"].startswith("down, according to the cluster")
 
 
 def test_a_broker_is_down(flyq: Flyq, brokers: AdminBrokers, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.cli.doctor.facts._FENCING_SECONDS", 0)
+    monkeypatch.setattr("flyq.cli.doctor.collector._FENCING_SECONDS", 0)
     brokers.down(3)
     wrong = look(flyq, brokers, codes=(10,))
     assert {"advertised-unreachable", "broker-unreachable", "voter-missing"} <= set(wrong)
@@ -209,7 +209,7 @@ def test_a_long_timeout_is_not_spent_on_a_fenced_broker(
         waits[expected] = seconds
         return probe(address, seconds, expected, *args, **options)
 
-    monkeypatch.setattr("flyq.cli.doctor.facts.probe", recording_probe)
+    monkeypatch.setattr("flyq.cli.doctor.collector.probe", recording_probe)
     brokers.metadata.fence(3)
     found_by(flyq, "-b", brokers.address, "--timeout", "10m", codes=(10,))
     assert waits[3] < waits[None] == 600
@@ -227,7 +227,7 @@ def test_partitions_without_a_leader(flyq: Flyq, brokers: AdminBrokers) -> None:
 @pytest.mark.parametrize(
     ("limit", "subject"),
     [
-        ("flyq.cli.doctor.facts._PROBE_TIMEOUT_SECONDS", "broker 1"),
+        ("flyq.cli.doctor.collector._PROBE_TIMEOUT_SECONDS", "broker 1"),
         ("flyq.client.admin.executor._BROKER_TIMEOUT_SECONDS", "raft"),
         ("flyq.cli.state.snapshot._READ_TIMEOUT_SECONDS", "lag of groups"),
     ],

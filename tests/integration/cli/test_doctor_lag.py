@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 import flyq
-from flyq.cli.doctor.facts import collect
-from flyq.cli.doctor.lag import group_lag
+from flyq.cli.doctor.collector import collect
+from flyq.health.checks.groups import group_lag
 from flyq.host.clock import SystemClock
 from flyq.program.runtime import make_target
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from flyq import TopicPartition
-from flyq.cli.doctor.facts import collect
-from flyq.cli.doctor.settings import differences
+from flyq.cli.doctor.collector import collect
+from flyq.health.checks.settings import differences
 from flyq.program.runtime import make_target
 from tests.support.clusters.cluster import Node, ProcessCluster
 from tests.support.timeouts import HANG_SECONDS

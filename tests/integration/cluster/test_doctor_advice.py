@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from flyq.cli.doctor.broker_loss import each_broker
-from flyq.cli.doctor.facts import collect
-from flyq.cli.doctor.finding import INFO, OK, Finding
-from flyq.cli.doctor.settings import differences
+from flyq.cli.doctor.collector import collect
+from flyq.health.checks.broker_loss import each_broker
+from flyq.health.checks.settings import differences
+from flyq.health.finding import INFO, OK, Finding
 from flyq.program.runtime import make_target
 from tests.support.clusters.cluster import ProcessCluster
 from tests.support.clusters.operations import round_trip

@@ -208,8 +208,8 @@ async def test_failing_applications_are_named(site, failure):
 
     await until(is_complete, details=missing, **WAIT)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("flyq.cli.doctor.cluster.abbreviate", ", ".join)
-        patch.setattr("flyq.cli.doctor.lag.abbreviate", ", ".join)
+        patch.setattr("flyq.health.checks.cluster.abbreviate", ", ".join)
+        patch.setattr("flyq.health.checks.groups.abbreviate", ", ".join)
         code, findings = await site.doctor()
     assert (code, [name for name in late | named if name not in findings]) == (10, [])
     assert [alert for alert in await site.alerts() if alert[1] in ("look", OLD_POD, *HEALTHY, *FAULTY)] == []

@@ -7,10 +7,10 @@ import ssl
 import pytest
 
 import flyq
-from flyq.cli.doctor.expiry import own_credential
-from flyq.cli.doctor.facts import collect
+from flyq.cli.doctor.collector import collect
 from flyq.client.credentials.login import Login
 from flyq.errors import AuthenticationFailed, BrokerUnreachable
+from flyq.health.checks.expiry import own_credential
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.program import refusals
 from flyq.program.runtime import make_target

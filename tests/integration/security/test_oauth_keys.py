@@ -11,7 +11,7 @@ import pytest
 
 from flyq.cli.admin.cluster import broker_reasons
 from flyq.cli.doctor import oauth
-from flyq.cli.doctor.facts import collect
+from flyq.cli.doctor.collector import collect
 from flyq.program.runtime import make_target
 from tests.support.security.issuer import AUDIENCE, Issuer
 

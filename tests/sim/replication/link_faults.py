@@ -13,9 +13,9 @@ from itertools import combinations, product
 from math import inf
 from typing import NamedTuple
 
+from flyq.health import codes
 from flyq.metadata.commands.commands import CreateTopic
 from flyq.metadata.image.image import PartitionState
-from flyq.model import reasons
 from flyq.net.peer.transport import RAFT as SETTINGS
 from flyq.replica.liveness.sessions import SESSION_SECONDS
 from tests.sim.replication.liveness import RECOVERY_SECONDS, Liveness
@@ -237,7 +237,7 @@ class LinkFault:
             assert not moved, f"L8: leaderships moved, although no other leader could do better: {moved}"
 
     def _check_reports(self, links: list[Link]) -> None:
-        world, code = self.world, reasons.SLOW_LINK if self._fault.kind == "slow" else reasons.LINK_DOWN
+        world, code = self.world, codes.SLOW_LINK if self._fault.kind == "slow" else codes.LINK_DOWN
         faulty = {(code, *pair, port) for a, b, port in links for pair in ((a, b), (b, a))}
         reported = {(p.code, each.id, p.broker, p.port) for each in world.brokers for p in each.links.report.problems}
         assert reported <= faulty, f"B7: false reports: {reported - faulty}"

@@ -11,11 +11,11 @@ import pytest
 from flyq.gateway.rest.clocks import ClockFindings, blame_clocks
 from flyq.gateway.rest.cluster import RestCluster
 from flyq.gateway.rest.groups import group_path
+from flyq.health.checks.clocks import ClockSkew, clock_skews
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
 from flyq.model.messages import offset as o
-from flyq.model.reports.clock_skew import ClockSkew, clock_skews
 from flyq.protocol import apis
 from tests.support.cli.doctor import about
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flyq.model import reasons
+from flyq.health import codes
 from flyq.model.messages.cluster import BrokerDescription, EndpointInfo, FollowerInfo, PartitionDescription
 from flyq.model.slow_broker import AUTOMATIC, CANCELLED, INEFFECTIVE, OPERATOR, needs_demoted, slow_broker_notices
 
@@ -32,10 +32,10 @@ def test_an_isr_keeps_min_insync_and_at_least_two_members(healthy, min_insync, i
     ("fields", "codes"),
     [
         ({}, []),
-        ({"slow": "disk"}, [reasons.SLOW_BROKER]),
+        ({"slow": "disk"}, [codes.SLOW_BROKER]),
         ({"demoted": AUTOMATIC}, []),
-        ({"demoted": OPERATOR}, [reasons.BROKER_DEMOTED]),
-        ({"slow": "disk", "demoted": OPERATOR}, [reasons.SLOW_BROKER, reasons.BROKER_DEMOTED]),
+        ({"demoted": OPERATOR}, [codes.BROKER_DEMOTED]),
+        ({"slow": "disk", "demoted": OPERATOR}, [codes.SLOW_BROKER, codes.BROKER_DEMOTED]),
     ],
 )
 def test_slowness_and_an_operator_s_demotion_have_a_notice_each(fields, codes):

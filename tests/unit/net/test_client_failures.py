@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from flyq.broker.services.admin.client_report import describe_failures
+from flyq.health.client_problems import MAX_LISTED_CLIENTS, client_notices
 from flyq.kafka.apis import APIS as KAFKA_APIS
 from flyq.kafka.errors import Code
 from flyq.model.errors import UnknownApi, error_table
 from flyq.model.messages.clients import ClientFailure, ClientProblemsResponse, FailingClient
-from flyq.model.reports.client_problems import MAX_LISTED_CLIENTS, client_notices
 from flyq.model.request import Peer
 from flyq.net import client_failures
 from flyq.net.client_table import ClientTable

@@ -12,6 +12,7 @@ from flyq.broker.groups.offsets_topic import name_of_id, topic_named
 from flyq.broker.services.admin.client_report import VisibleName, describe_client, describe_failures
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
+from flyq.health.client_problems import longest_failing
 from flyq.host.concurrency.pacing import Paced
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import UnknownTopic
@@ -24,7 +25,6 @@ from flyq.model.messages.clients import (
     ListClientsResponse,
 )
 from flyq.model.reports.client_list import client_rank
-from flyq.model.reports.client_problems import longest_failing
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 

@@ -6,7 +6,7 @@ import msgspec
 
 from flyq.broker.monitoring import health
 from flyq.broker.monitoring.health import HealthFacts
-from flyq.model import reasons as codes
+from flyq.health import codes
 
 GOOD = HealthFacts(started=True, leader=1, disk_free=50, disk_total=100)
 

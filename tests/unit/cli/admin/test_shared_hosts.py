@@ -5,7 +5,7 @@ import pytest
 from flyq.app.offline.config_file import ConfigFile
 from flyq.cli.admin.membership import locations, steps_after_adding
 from flyq.cli.root import run
-from flyq.cli.state.hosts import sharing_warnings
+from flyq.health.hosts import sharing_warnings
 from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse, EndpointInfo
 
 

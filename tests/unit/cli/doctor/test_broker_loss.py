@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from flyq.cli.doctor.broker_loss import each_broker
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
+from flyq.cli.doctor.collector import Facts
+from flyq.health.checks.broker_loss import each_broker
+from flyq.health.finding import INFO, OK, WARNING, Finding
 from flyq.model.messages import cluster as c
 from flyq.model.messages.core import ConfigValue, PartitionInfo, TopicDescription
 

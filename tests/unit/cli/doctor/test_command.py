@@ -11,22 +11,23 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from flyq.cli.doctor import addresses, bundle, command
-from flyq.cli.doctor import brokers as doctor_brokers
-from flyq.cli.doctor import cluster as doctor_cluster
+from flyq.cli.doctor import bundle, command
+from flyq.cli.doctor.collector import BrokerFacts, Facts
 from flyq.cli.doctor.command import findings
-from flyq.cli.doctor.facts import BrokerFacts, Facts
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity
-from flyq.cli.doctor.lag import group_lag
 from flyq.cli.doctor.probes import Probe
-from flyq.model import reasons as codes
+from flyq.health import codes
+from flyq.health.checks import addresses
+from flyq.health.checks import brokers as doctor_brokers
+from flyq.health.checks import cluster as doctor_cluster
+from flyq.health.checks.groups import group_lag
+from flyq.health.codes import CODES
+from flyq.health.finding import ERROR, INFO, OK, WARNING, Finding, by_severity
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages.compaction import CompactionInfo
 from flyq.model.messages.index import IndexGap, IndexInfo
 from flyq.model.messages.offset import GroupListing
-from flyq.model.reasons import CODES
 from flyq.model.reports.lag_rows import PartitionLag
 from flyq.model.reports.limits import abbreviate
 from tests.support.cli.doctor import GIB, NOW, about, at, cluster, node, partition, successful_probe

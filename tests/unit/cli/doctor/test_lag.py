@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from flyq.cli.doctor.collector import Facts, _record_readers
 from flyq.cli.doctor.command import findings
-from flyq.cli.doctor.facts import Facts, _record_readers
-from flyq.cli.doctor.lag import group_lag, reported_by_leaders
+from flyq.health.checks.groups import group_lag, reported_by_leaders
 from flyq.model.messages.history import GroupPartitionReport, GroupTrend, JobCounts
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reports.lag_rows import PartitionLag

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flyq.cli.doctor.missing_replicas import steps_to_rejoin
+from flyq.health.missing_replicas import steps_to_rejoin
 from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse
 
 CANCEL = "flyq admin brokers demote 2 --cancel"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from flyq.broker.monitoring.describe_broker import oauth_info
-from flyq.cli.doctor.facts import BrokerFacts, Facts
+from flyq.cli.doctor.collector import BrokerFacts, Facts
 from flyq.cli.doctor.oauth import sections
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.security.authn.oauth import Provider

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from flyq.cli.doctor import facts as collection
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.transactions import id_limit, unfinished
+from flyq.cli.doctor import collector as collection
+from flyq.cli.doctor.collector import Facts
+from flyq.health.checks.transactions import id_limit, unfinished
 from flyq.model.messages.cluster import DescribeClusterResponse
 from flyq.model.messages.transaction import TransactionInfo
 

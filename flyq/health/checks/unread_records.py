@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, INFO, Finding
-from flyq.model import reasons as codes
+from flyq.cli.doctor.collector import Facts
+from flyq.health import codes
+from flyq.health.finding import ERROR, INFO, Finding
 from flyq.model.inputs.typed_names import id_text
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.reports.group_lag import is_lagging

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, WARNING, Finding
-from flyq.model import reasons as codes
+from flyq.cli.doctor.collector import Facts
+from flyq.health import codes
+from flyq.health.finding import INFO, WARNING, Finding
 from flyq.model.reports.group_lag import is_lagging
 from flyq.model.reports.lag_rows import PartitionLag
 from flyq.model.reports.limits import Priority, abbreviate, group_priority

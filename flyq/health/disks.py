@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Protocol
 
-from flyq.model import reasons
+from flyq.health import codes
 
 
 class DiskState(Protocol):
@@ -20,7 +20,7 @@ class DiskState(Protocol):
 
 def disk_reasons(state: DiskState, reported: Collection[str] = ()) -> list[tuple[str, str]]:
     """Return the code and text of each reason why a broker cannot write, except for codes already `reported`."""
-    all_reasons = [(reasons.DISK_FULL, "the disk is full, so the broker refuses records")] if state.disk_full else []
+    all_reasons = [(codes.DISK_FULL, "the disk is full, so the broker refuses records")] if state.disk_full else []
     if state.disk_stalled:
-        all_reasons.append((reasons.DISK_STALLED, "the disk is hung or very slow"))
+        all_reasons.append((codes.DISK_STALLED, "the disk is hung or very slow"))
     return [(code, text) for code, text in all_reasons if code not in reported]

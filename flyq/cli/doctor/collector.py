@@ -16,9 +16,10 @@ from flyq.cli.doctor import log_starts
 from flyq.cli.doctor.key_samples import KeyFacts, sample_keys
 from flyq.cli.doctor.probes import Cause, Probe, probe, timed_out
 from flyq.cli.state.hidden_topics import count_hidden_topics
-from flyq.cli.state.reachability import is_alive, is_down
 from flyq.cli.state.snapshot import ClusterPoller, compile_name_filter
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
+from flyq.health.client_problems import ClientNotice, client_notices
+from flyq.health.reachability import is_alive, is_down
 from flyq.host import accelerator
 from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
@@ -33,7 +34,6 @@ from flyq.model.messages.history import GroupPartitionReport, GroupTrend, Waitin
 from flyq.model.messages.index import IndexInfo
 from flyq.model.messages.offset import GroupInfo, GroupListing, WaitingClients
 from flyq.model.messages.transaction import TransactionInfo
-from flyq.model.reports.client_problems import ClientNotice, client_notices
 from flyq.model.reports.lag_rows import LagTotal, PartitionLag
 from flyq.model.reports.limits import abbreviate
 from flyq.net.advice import Advice

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from flyq.model import reasons
+from flyq.health import codes
 from flyq.model.errors import FlyqError
 from flyq.model.messages.clients import ClientProblemsResponse, FailingClient
 from flyq.model.reports.limits import fair_share
@@ -44,7 +44,7 @@ def client_notices(results: Mapping[int, ClientProblemsResponse | FlyqError]) ->
     """Return the notices of the brokers that responded. A client that fails on several is listed once."""
     responses = {broker: it for broker, it in sorted(results.items()) if not isinstance(it, FlyqError)}
     notices = [
-        ClientNotice(reasons.CONNECTION_LIMIT, f"broker {broker}", it.connections, CONNECTION_ADVICE)
+        ClientNotice(codes.CONNECTION_LIMIT, f"broker {broker}", it.connections, CONNECTION_ADVICE)
         for broker, it in responses.items()
         if it.connections
     ]
@@ -54,7 +54,7 @@ def client_notices(results: Mapping[int, ClientProblemsResponse | FlyqError]) ->
     notices += map(_notice, listed)
     if more := max([len(clients) - len(listed), *(it.total - len(it.failing) for it in responses.values())]):
         reason = f"at least {more} more keep failing"
-        notices.append(ClientNotice(reasons.CLIENT_FAILING, "other clients", reason, "see flyq admin clients list"))
+        notices.append(ClientNotice(codes.CLIENT_FAILING, "other clients", reason, "see flyq admin clients list"))
     return notices
 
 
@@ -66,4 +66,4 @@ def _notice(client: FailingClient) -> ClientNotice:
     duration = f"{seconds} s" if seconds < 120 else f"{seconds // 60} min"
     reason = f"{who} at {client.host} {problem}: {error.name} in {error.operation}{topic}, first {duration} ago"
     what = f"client {client.client_id or f'without an id ({client.protocol})'}"
-    return ClientNotice(reasons.CLIENT_FAILING, what, reason, advice, client)
+    return ClientNotice(codes.CLIENT_FAILING, what, reason, advice, client)

@@ -6,14 +6,14 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from flyq.cli.common.output import short_seconds
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
-from flyq.cli.doctor.missing_replicas import steps_to_rejoin
+from flyq.cli.doctor.collector import Facts
 from flyq.cli.state.hidden_topics import hidden_problem
-from flyq.cli.state.reachability import is_alive
-from flyq.cli.state.voters import current_voters, even_voters_warning
 from flyq.cli.state.waiting import waiting_text
-from flyq.model import reasons as codes
+from flyq.health import codes
+from flyq.health.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.health.missing_replicas import steps_to_rejoin
+from flyq.health.reachability import is_alive
+from flyq.health.voters import current_voters, even_voters_warning
 from flyq.model.dead_letters import describe_waiting
 from flyq.model.messages.core import TopicDescription
 from flyq.model.reports.group_lag import QUEUE_LIMIT_TEXT, is_lagging

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, Finding
-from flyq.model import reasons as codes
-from flyq.model.reports.setting_differences import setting_differences
+from flyq.cli.doctor.collector import Facts
+from flyq.health import codes
+from flyq.health.finding import INFO, Finding
+from flyq.health.setting_differences import setting_differences
 
 
 def differences(facts: Facts) -> Iterator[Finding]:

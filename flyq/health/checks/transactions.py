@@ -6,9 +6,9 @@ import shlex
 from collections.abc import Iterable, Iterator
 
 from flyq.cli.common.output import short_seconds
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, OK, WARNING, Finding
-from flyq.model import reasons as codes
+from flyq.cli.doctor.collector import Facts
+from flyq.health import codes
+from flyq.health.finding import ERROR, OK, WARNING, Finding
 from flyq.model.inputs.typed_names import id_text
 from flyq.model.limits import MAX_TRANSACTIONAL_IDS
 from flyq.model.messages.transaction import TransactionInfo

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
+from flyq.cli.doctor.collector import Facts
 from flyq.cli.doctor.survival import layout_of
-from flyq.cli.state.hosts import RACK_PER_HOST, hosts_as_racks, registered_hosts
-from flyq.model.reasons import RACK_PLACEMENT
+from flyq.health.codes import RACK_PLACEMENT
+from flyq.health.finding import INFO, OK, WARNING, Finding
+from flyq.health.hosts import RACK_PER_HOST, hosts_as_racks, registered_hosts
 from flyq.model.reports.limits import abbreviate
 from flyq.model.reports.survival import USUAL_REPLICATION_FACTOR, Layout
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.cli.doctor.collector import Facts
 from flyq.cli.doctor.probes import Cause, Probe
-from flyq.cli.state.reachability import is_alive, is_down, unreachable_text
-from flyq.model import reasons as codes
-from flyq.model.reports.client_problems import CONNECTION_ADVICE
+from flyq.health import codes
+from flyq.health.client_problems import CONNECTION_ADVICE
+from flyq.health.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.health.reachability import is_alive, is_down, unreachable_text
 
 _ADVERTISE = "set its listen.advertise to an address that clients can reach"
 _CHECK_BINDING = "check what it listens on with flyq config check, on its machine"

@@ -10,15 +10,15 @@ from collections.abc import Iterator
 
 from flyq.broker.monitoring.health import LOW_DISK_FRACTION
 from flyq.cli.common.output import short_seconds
-from flyq.cli.doctor.facts import BrokerFacts, Facts
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.cli.doctor.collector import BrokerFacts, Facts
 from flyq.cli.doctor.probes import Probe
-from flyq.cli.state.reachability import is_alive, unreachable_text
-from flyq.model import reasons as codes
+from flyq.health import codes
+from flyq.health.checks.clocks import CLOCK_SKEW_WARNING_MS
+from flyq.health.disks import disk_reasons
+from flyq.health.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.health.reachability import is_alive, unreachable_text
 from flyq.model.listeners import KAFKA, listener_protocols
 from flyq.model.messages.broker import DescribeBrokerResponse, LatencyInfo
-from flyq.model.reports.clock_skew import CLOCK_SKEW_WARNING_MS
-from flyq.model.reports.disk_health import disk_reasons
 from flyq.model.reports.limits import abbreviate
 from flyq.model.slow_broker import slow_broker_notices, suspension_text
 from flyq.model.units import format_size

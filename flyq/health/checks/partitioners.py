@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, WARNING, Finding
-from flyq.model import reasons as codes
+from flyq.cli.doctor.collector import Facts
+from flyq.health import codes
+from flyq.health.finding import INFO, WARNING, Finding
 from flyq.model.reports.limits import abbreviate
 from flyq.records.partitioner import DEFAULT_PARTITIONER, KAFKA_CRC32, KAFKA_FNV1A, KAFKA_FNV1A_REFERENCE, KAFKA_MURMUR2
 

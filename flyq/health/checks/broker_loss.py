@@ -6,13 +6,13 @@ import itertools
 from collections.abc import Iterable, Iterator
 
 from flyq.cli.common.output import number_list
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, OK, WARNING, Finding
-from flyq.cli.doctor.missing_replicas import steps_to_rejoin
+from flyq.cli.doctor.collector import Facts
 from flyq.cli.doctor.survival import layout_of
-from flyq.cli.state.hosts import hosts_as_racks, registered_hosts
-from flyq.cli.state.voters import RAISE_REPLICATION
-from flyq.model import reasons as codes
+from flyq.health import codes
+from flyq.health.finding import INFO, OK, WARNING, Finding
+from flyq.health.hosts import hosts_as_racks, registered_hosts
+from flyq.health.missing_replicas import steps_to_rejoin
+from flyq.health.voters import RAISE_REPLICATION
 from flyq.model.messages.cluster import DescribeClusterResponse
 from flyq.model.reports.limits import abbreviate
 from flyq.model.reports.survival import USUAL_REPLICATION_FACTOR, Impact, Layout, Partition

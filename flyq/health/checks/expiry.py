@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from flyq.cli.doctor.brokers import CERTIFICATE_WARNING_DAYS, DAY_MS
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, INFO, WARNING, Finding
-from flyq.model import reasons as codes
+from flyq.cli.doctor.collector import Facts
+from flyq.health import codes
+from flyq.health.checks.brokers import CERTIFICATE_WARNING_DAYS, DAY_MS
+from flyq.health.finding import ERROR, INFO, WARNING, Finding
 from flyq.model.inputs.times import format_time_ms
 
 RECENT_MS = 3_600_000

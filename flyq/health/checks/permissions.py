@@ -6,9 +6,9 @@ import re
 import shlex
 from collections.abc import Iterator
 
-from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import INFO, WARNING, Finding
-from flyq.model import reasons as codes
+from flyq.cli.doctor.collector import Facts
+from flyq.health import codes
+from flyq.health.finding import INFO, WARNING, Finding
 
 _MISSING_ACL = re.compile(r"(?P<principal>\S+) may not (?P<operation>\w+) (?:cluster.*|topic (?P<topic>\S+))")
 """A denial that an ACL would lift. One that is due to a token's scopes starts with "this token of"."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from flyq.health.codes import SETTINGS_DIFFER, runbook
 from flyq.model.masking import mask
-from flyq.model.reasons import SETTINGS_DIFFER, runbook
 
 OK, INFO, WARNING, ERROR = "ok", "info", "warning", "error"
 SEVERITIES = (ERROR, WARNING, INFO, OK)
