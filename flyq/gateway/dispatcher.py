@@ -11,6 +11,7 @@ from aiohttp import web
 from flyq.gateway.upgrade import peer_of
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition, error_from_code
+from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages.core import ISOLATION_LEVELS, READ_UNCOMMITTED
 from flyq.model.request import ServiceResult
@@ -77,6 +78,29 @@ class RequestDispatcher:
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
         return topic
+
+    async def topics(self, request: web.Request) -> list[m.TopicInfo]:
+        """Return the metadata of all topics that the caller may describe."""
+        topics: list[m.TopicInfo] = []
+        message = m.MetadataRequest()
+        while True:
+            page, _ = await self(request, apis.METADATA, message)
+            topics += page.topics
+            if not page.next_page:
+                return topics
+            message = m.MetadataRequest(after=page.next_page)
+
+    async def cluster(self, request: web.Request) -> c.DescribeClusterResponse:
+        """Describe the cluster."""
+        message = c.DescribeClusterRequest()
+        own, _ = await self(request, apis.DESCRIBE_CLUSTER, message)
+        if own.controller is not None:
+            return own
+        # This broker may only have lost its link to the controller, and then others have newer metadata.
+        ids = [broker.broker_id for broker in own.brokers]
+        responses = await self.broadcast(request, apis.DESCRIBE_CLUSTER, message, ids)
+        views = [view for view in responses.values() if not isinstance(view, FlyqError)]
+        return max([own, *views], key=lambda view: view.index)
 
     async def brokers(self, request: web.Request) -> list[int]:
         """Return the ids of all registered brokers, including those that are down."""

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from flyq.health import codes
 from flyq.model import errors
 from flyq.model.errors import FlyqError
 from flyq.model.messages.core import Message
@@ -83,3 +84,13 @@ def message_to_dict(message: Message, without: tuple[str, ...] = ()) -> dict[str
             value = {k: message_to_dict(v) if isinstance(v, Message) else v for k, v in value.items()}
         found[field] = value
     return found
+
+
+def left_out_fields(**counts: int) -> dict[str, int]:
+    """Return the fields that say how much a limit has removed from a document."""
+    return {f"{name}_left_out": count for name, count in counts.items() if count > 0}
+
+
+def problem_fields(code: str, reason: str) -> dict[str, str]:
+    """Return a partition's or a transaction's problem, with the severity of its code."""
+    return {"kind": code, "reason": reason, "severity": codes.describe(code).severity}

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from flyq.health import codes
+from flyq.health.finding import Finding, Subject, broker_subject
 from flyq.model.errors import FlyqError
 from flyq.model.messages.clients import ClientProblemsResponse, FailingClient
 from flyq.model.reports.limits import fair_share
@@ -28,10 +29,7 @@ _OTHER_TEXTS = ("keeps failing", "see the client's log")  # for a cause that a l
 class ClientNotice(NamedTuple):
     """Information that leaves the cluster healthy. `client` is set if it concerns one client."""
 
-    code: str
-    what: str
-    reason: str
-    advice: str
+    finding: Finding
     client: FailingClient | None = None
 
 
@@ -44,7 +42,7 @@ def client_notices(results: Mapping[int, ClientProblemsResponse | FlyqError]) ->
     """Return the notices of the brokers that responded. A client that fails on several is listed once."""
     responses = {broker: it for broker, it in sorted(results.items()) if not isinstance(it, FlyqError)}
     notices = [
-        ClientNotice(codes.CONNECTION_LIMIT, f"broker {broker}", it.connections, CONNECTION_ADVICE)
+        ClientNotice(Finding(codes.CONNECTION_LIMIT, broker_subject(broker), it.connections, CONNECTION_ADVICE))
         for broker, it in responses.items()
         if it.connections
     ]
@@ -54,7 +52,9 @@ def client_notices(results: Mapping[int, ClientProblemsResponse | FlyqError]) ->
     notices += map(_notice, listed)
     if more := max([len(clients) - len(listed), *(it.total - len(it.failing) for it in responses.values())]):
         reason = f"at least {more} more keep failing"
-        notices.append(ClientNotice(codes.CLIENT_FAILING, "other clients", reason, "see flyq admin clients list"))
+        notices.append(
+            ClientNotice(Finding(codes.CLIENT_FAILING, "other clients", reason, "see flyq admin clients list"))
+        )
     return notices
 
 
@@ -65,5 +65,5 @@ def _notice(client: FailingClient) -> ClientNotice:
     topic = f" of {error.topic}" if error.topic else ""
     duration = f"{seconds} s" if seconds < 120 else f"{seconds // 60} min"
     reason = f"{who} at {client.host} {problem}: {error.name} in {error.operation}{topic}, first {duration} ago"
-    what = f"client {client.client_id or f'without an id ({client.protocol})'}"
-    return ClientNotice(codes.CLIENT_FAILING, what, reason, advice, client)
+    subject = Subject("client", client.client_id or f"without an id ({client.protocol})")
+    return ClientNotice(Finding(codes.CLIENT_FAILING, subject, reason, advice), client)

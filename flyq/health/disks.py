@@ -7,6 +7,9 @@ from typing import Protocol
 
 from flyq.health import codes
 
+LOW_DISK_FRACTION = 0.05
+"""A broker reports a disk with less free space than this as a problem."""
+
 
 class DiskState(Protocol):
     """The state of a broker's disk, taken either from the broker itself or from the cluster metadata."""

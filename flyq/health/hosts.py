@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from flyq.cli.common.output import number_list
 from flyq.model.racks import Racks, brokers_by_rack
+from flyq.model.units import number_list
 
 if TYPE_CHECKING:
     from flyq.model.messages.cluster import BrokerDescription

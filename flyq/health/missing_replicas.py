@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Set
 
-from flyq.cli.common.output import number_list
 from flyq.model.messages.cluster import DescribeClusterResponse
 from flyq.model.slow_broker import OPERATOR
+from flyq.model.units import number_list
 
 
 def steps_to_rejoin(cluster: DescribeClusterResponse, missing: Set[int], *, needed: bool = False) -> Iterator[str]:

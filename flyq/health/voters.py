@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from flyq.cli.common.output import number_list
+from flyq.model.units import number_list
 
 if TYPE_CHECKING:
     from flyq.model.messages.cluster import DescribeRaftResponse
@@ -19,7 +19,7 @@ def current_voters(responses: Iterable[DescribeRaftResponse]) -> list[int]:
     return sorted(voter.node_id for voter in newest.voters) if newest else []
 
 
-def even_voters_warning(voter_ids: list[int]) -> str:
+def even_voters_warning(voter_ids: Sequence[int]) -> str:
     """Describe an even number of voters. Returns an empty string for an odd number."""
     count = len(voter_ids)
     if not count or count % 2:

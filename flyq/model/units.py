@@ -7,6 +7,7 @@ replicated metadata: what they accept and return must never change, or the same 
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 from flyq.model.errors import ConfigError
 
@@ -198,3 +199,8 @@ def short_seconds(seconds: float) -> str:
     if rounded < 86_400:
         return f"{rounded // 3600} h {rounded % 3600 // 60} m"
     return f"{rounded // 86_400} d {rounded % 86_400 // 3600} h"
+
+
+def number_list(value: Sequence[int]) -> str:
+    """Format numbers as `1,2,3`."""
+    return ",".join(map(str, value)) or "-"

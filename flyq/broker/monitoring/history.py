@@ -15,6 +15,7 @@ from flyq.broker.monitoring.groups.lag import TREND_PAUSE_SECONDS, GroupLag, Gro
 from flyq.broker.monitoring.groups.lag_row import Lag
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
+from flyq.broker.services.admin.history import Visibility
 from flyq.host.concurrency.pacing import Paced
 from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import FlyqError
@@ -71,7 +72,10 @@ class History:
         if self._dead_letters is not None:
             self._dead_letters.stop()
 
-    async def describe(self, request: ServiceRequest[DescribeHistoryRequest]) -> Reply[DescribeHistoryResponse]:
+    async def describe(
+        self, request: ServiceRequest[DescribeHistoryRequest], visible: Visibility | None = None
+    ) -> Reply[DescribeHistoryResponse]:
+        """Implements `HistorySource`."""
         message = request.message
         response = DescribeHistoryResponse(self._broker_id, SAMPLE_MS, TREND_MS)
         since_ms = self._wall_ms() - message.last_ms if message.last_ms else message.since_ms
@@ -85,6 +89,8 @@ class History:
         elif message.groups:
             await self._lag.refresh()
             rows, response.offsets_left_out = self._lag.rows, self._lag.left_out
+        if visible is not None:
+            rows = [row async for row in Paced(rows) if visible.group(row.group) and visible.topic(row.topic)]
         response.groups = await self.group_trends(rows)
         if message.group_partitions:
             response.group_partitions = await self._lag.reports(rows, set(message.only_groups))
@@ -92,6 +98,8 @@ class History:
         if message.dead_letters and self._dead_letters is not None:
             await self._dead_letters.refresh()
             response.dead_letters = self._dead_letters.topics()
+        if visible is not None:
+            _hide(response, visible)
         return Reply(response)
 
     async def _take_samples(self) -> None:
@@ -145,6 +153,14 @@ class History:
             trend = self._trends.get((row.group, row.topic, row.partition), ())
             trends[row.group] = sum_trends(trends.get(row.group, ()), trend)
         return [total.as_trend(group, trends[group]) async for group, total in Paced(totals.items())]
+
+
+def _hide(response: DescribeHistoryResponse, visible: Visibility) -> None:
+    """Remove the reports that do not come from the rows of lag, unless they are visible."""
+    if reports := response.group_partitions:
+        response.group_partitions = [it for it in reports if visible.group(it.group) and visible.topic(it.topic)]
+    response.stopped_groups = list(filter(visible.group, response.stopped_groups))
+    response.dead_letters = [it for it in response.dead_letters if visible.topic(it.topic)]
 
 
 def sum_trends(first: Sequence[int], second: Sequence[int]) -> list[int]:

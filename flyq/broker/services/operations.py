@@ -17,6 +17,7 @@ from flyq.broker.services.admin.broker_configs import BrokerConfigHandlers
 from flyq.broker.services.admin.brokers import alter_broker
 from flyq.broker.services.admin.clients import describe_client_problems, list_clients
 from flyq.broker.services.admin.cluster_controller import ClusterController
+from flyq.broker.services.admin.history import HistorySource, describe_history
 from flyq.broker.services.admin.log_level import alter_log_level, describe_log_level
 from flyq.broker.services.admin.reassignments import ReassignmentHandlers
 from flyq.broker.services.admin.remote_store import give_up_remote_store, verify_remote_log
@@ -100,7 +101,7 @@ class Dependencies(NamedTuple):
     fetch: FetchHandler
     security: SecurityHandlers
     describe_broker: ServiceHandler[b.DescribeBrokerRequest, b.DescribeBrokerResponse] | None
-    describe_history: ServiceHandler[h.DescribeHistoryRequest, h.DescribeHistoryResponse] | None
+    history: HistorySource | None
     producer_ids: ProducerIds
     transactions: Transactions
     transactional: TransactionHandlers
@@ -365,8 +366,9 @@ _DECLARED = (
         Routing.NAMED_BROKER,
     ),
     ServiceOperation(
-        "describe_history", h.DescribeHistoryRequest, h.DescribeHistoryResponse, lambda d: d.describe_history,
-        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
+        "describe_history", h.DescribeHistoryRequest, h.DescribeHistoryResponse,
+        lambda d: None if d.history is None else _bind(describe_history, d.history, d.authorizer),
+        acl.on_history(), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
         "describe_client_problems", cl.ClientProblemsRequest, cl.ClientProblemsResponse,

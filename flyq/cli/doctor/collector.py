@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
 from flyq.cli.common.leader_reports import LeaderReports, leader_reports
 from flyq.cli.doctor import log_starts
-from flyq.cli.doctor.key_samples import KeyFacts, sample_keys
-from flyq.cli.doctor.probes import Cause, Probe, probe, timed_out
+from flyq.cli.doctor.key_samples import sample_keys
+from flyq.cli.doctor.probes import probe, timed_out
 from flyq.cli.state.hidden_topics import count_hidden_topics
 from flyq.cli.state.snapshot import ClusterPoller, compile_name_filter
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.health.client_problems import ClientNotice, client_notices
+from flyq.health.facts import BrokerFacts, Cause, Facts, Probe
 from flyq.health.reachability import is_alive, is_down
 from flyq.host import accelerator
 from flyq.host.clock import SystemClock
@@ -28,13 +26,10 @@ from flyq.model.limits import MIB
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages.clients import ClientProblemsRequest
-from flyq.model.messages.compaction import CompactionInfo
-from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse, ConfigValue, TopicDescription
-from flyq.model.messages.history import GroupPartitionReport, GroupTrend, WaitingDeadLetters
-from flyq.model.messages.index import IndexInfo
-from flyq.model.messages.offset import GroupInfo, GroupListing, WaitingClients
+from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse, TopicDescription
+from flyq.model.messages.offset import GroupInfo, GroupListing
 from flyq.model.messages.transaction import TransactionInfo
-from flyq.model.reports.lag_rows import LagTotal, PartitionLag
+from flyq.model.reports.lag_rows import PartitionLag
 from flyq.model.reports.limits import abbreviate
 from flyq.net.advice import Advice
 from flyq.net.refusals import is_refusal
@@ -62,99 +57,8 @@ _FENCING_SECONDS, _FENCING_POLL_SECONDS = 5.0, 0.25
 _RECENT_COMMIT_MS = 60_000
 
 
-class BrokerFacts(msgspec.Struct):
-    """A broker's diagnostics (`about`), or the error in fetching them.
-
-    The broker's clock is `ahead_ms` ahead of the local clock, plus or minus `unsure_ms`. These field names appear in
-    the output of `flyq doctor --bundle`.
-    """
-
-    about: b.DescribeBrokerResponse | None = None
-    ahead_ms: float = 0.0
-    unsure_ms: float = 0.0
-    error: str = ""
-    timed_out: bool = False
-
-
-class Facts(msgspec.Struct):
-    """All collected diagnostics.
-
-    `cluster` is None if the cluster could not be described. `partitions` holds only unhealthy partitions, `lagging`
-    only the committed offsets that have lag, and `indexes` only indexes that do not cover their whole log. The integers
-    in `brokers`, `raft`, `compaction`, `indexes` and `metrics` are broker IDs. `failed_checks` maps each failed request
-    to its error. `accelerator_problem` says why FlyQ's compiled extension is unavailable on this machine, if it is.
-    """
-
-    now_ms: int = 0
-    version: str = __version__
-    bootstrap: list[Probe] = []
-    advertised: list[Probe] = []
-    cluster: c.DescribeClusterResponse | None = None
-    brokers: dict[int, BrokerFacts] = {}
-    raft: dict[int, c.DescribeRaftResponse] = {}
-    partitions: list[c.PartitionDescription] = []
-    topics: list[TopicDescription] = []
-    cluster_configs: dict[str, ConfigValue] = {}
-    groups: list[GroupListing] = []
-    lagging: list[PartitionLag] = []
-    unmeasured_groups: list[bytes] = []
-    """The groups that `lagging` does not fully cover, because the cluster has too many groups or offsets."""
-    queues: list[GroupTrend] = []
-    dead_letters: list[WaitingDeadLetters] = []
-    compaction: list[tuple[int, CompactionInfo]] = []
-    indexes: list[tuple[int, IndexInfo]] = []
-    metrics: dict[int, str] = {}
-    failed_checks: dict[str, str] = {}
-    accelerator_problem: str | None = None
-    undone_deletions: list[log_starts.UndoneDeletion] = []
-    transactions: list[TransactionInfo] = []
-    """Only transactions that are open or wait for markers."""
-    raft_timed_out: list[int] = []
-    """The brokers that did not report their Raft status in time."""
-    keys: KeyFacts = msgspec.field(default_factory=KeyFacts)
-    credential_expiries: dict[str, int] = {}
-    """When this command's own `client certificate`, `token` or `password` expires, in milliseconds since the epoch."""
-    credential_starts: dict[str, int] = {}
-    """When those credentials were issued; 0 or absent if that is unknown."""
-    waiting_clients: list[tuple[bytes, WaitingClients]] = []
-    """The groups in which clients wait for the members of the other protocol to leave."""
-    denied: dict[str, set[str]] = {}
-    """Each message with which a broker denied a request, and the checks that were denied."""
-    hidden_topics: int = 0
-    """The number of topics that `topics` omits, because this client may not describe them."""
-    group_partitions: Sequence[GroupPartitionReport] = ()
-    client_notices: Sequence[ClientNotice] = ()
-    consumer_groups: Sequence[GroupTrend] = ()
-    stopped_groups: Sequence[bytes] = ()
-    unreadable_topics: set[str] = set()
-    """The topics in which the age of a lag is unknown, because this client may not read them."""
-    owners: dict[bytes, dict[str, bytes]] = {}
-    """For each group with lag, the member to which each partition, such as `orders-0`, is assigned."""
-    recently_committed: set[bytes] = set()
-    """The groups with lag that have committed in the last minute."""
-
-    @property
-    def has_all_topics(self) -> bool:
-        """Whether `topics` is complete, so that a check may draw a conclusion about all partitions."""
-        return "topics" not in self.failed_checks and not self.hidden_topics
-
-    def broker_descriptions(self) -> dict[int, b.DescribeBrokerResponse]:
-        """Return the diagnostics of the brokers that have responded."""
-        return {number: broker.about for number, broker in sorted(self.brokers.items()) if broker.about is not None}
-
-    def reported_lags(self) -> defaultdict[bytes, LagTotal]:
-        """Return each group's lag as the leaders see it."""
-        totals: defaultdict[bytes, LagTotal] = defaultdict(LagTotal)
-        for part in (*self.consumer_groups, *self.queues):
-            totals[part.group].add_trend(part)
-        for listing in self.groups:
-            totals[listing.group].expect(listing.partitions, listing.uncommitted)
-        return totals
-
-    def record_failure(self, check: str, error: FlyqError, broker: int | None = None) -> None:
-        self.failed_checks[check if broker is None else f"{check} of broker {broker}"] = error.message
-        if _is_denial(error):
-            self.denied.setdefault(error.message, set()).add(check)
+def _record_failure(facts: Facts, check: str, error: FlyqError, broker: int | None = None) -> None:
+    facts.record_failure(check, error.message, broker, is_denial=_is_denial(error))
 
 
 def _is_denial(error: FlyqError) -> bool:
@@ -183,7 +87,7 @@ async def collect(target: Target, *, metrics: bool) -> Facts:
             if metrics:
                 await _read_metrics(client, facts)
     except FlyqError as error:
-        facts.record_failure("cluster", error)
+        _record_failure(facts, "cluster", error)
     return facts
 
 
@@ -247,7 +151,7 @@ async def _query_cluster(client: Client, facts: Facts, tls: SSLContext | None, a
     facts.dead_letters, facts.queues, errors, facts.group_partitions = reported[:4]
     facts.consumer_groups, facts.stopped_groups = reported.consumer_groups, reported.stopped_groups
     for broker, error in errors.items():
-        facts.record_failure("queues and dead letters", error, broker)
+        _record_failure(facts, "queues and dead letters", error, broker)
     raft, brokers, facts.partitions, facts.topics, facts.cluster_configs, facts.groups, facts.lagging = responses[:7]
     compaction, indexes, facts.undone_deletions = responses[7:]
     facts.indexes = [(found.broker_id, found.index) for found in indexes if found.index.gap_count]
@@ -283,7 +187,7 @@ def _record_by_broker(
 ) -> None:
     for node, status in raft.items():
         if isinstance(status, FlyqError):
-            facts.record_failure("raft", status, node)
+            _record_failure(facts, "raft", status, node)
             facts.raft_timed_out += [node] if timed_out(status) else []
         else:
             facts.raft[node] = status
@@ -293,12 +197,12 @@ def _record_by_broker(
             continue
         facts.brokers[broker] = BrokerFacts(error=response.message, timed_out=timed_out(response))
         if _is_denial(response):
-            facts.record_failure("diagnostics", response, broker)
+            _record_failure(facts, "diagnostics", response, broker)
     for broker, replicas in compaction.items():
         if not isinstance(replicas, FlyqError):
             facts.compaction += [(broker, item.info) for item in replicas]
         elif timed_out(replicas) or _is_denial(replicas):
-            facts.record_failure("compaction", replicas, broker)
+            _record_failure(facts, "compaction", replicas, broker)
 
 
 def _check_seconds(cluster: Cluster) -> float:
@@ -313,7 +217,7 @@ async def _request_or_default(
         async with asyncio.timeout(seconds):
             return await request
     except FlyqError as error:
-        facts.record_failure(name, error)
+        _record_failure(facts, name, error)
     except TimeoutError:
         facts.failed_checks[name] = cluster.explain(f"no response within {seconds:g} s")
     return default
@@ -349,7 +253,7 @@ async def _lagging_positions(client: Client, facts: Facts) -> list[PartitionLag]
     unknown |= {str(tp): error.message for tp, error in poller.cache.errors.items() if not _is_denial(error)}
     if denials := {tp.topic: error for tp, error in poller.cache.errors.items() if _is_denial(error)}:
         facts.unreadable_topics = set(denials)
-        facts.record_failure("age of unread records", denials[min(denials)])
+        _record_failure(facts, "age of unread records", denials[min(denials)])
     if unknown:
         facts.failed_checks["lag of groups"] = f"{abbreviate(list(unknown))}: {next(iter(unknown.values()))}"
     facts.unmeasured_groups = sorted(poller.unmeasured)
@@ -408,7 +312,7 @@ async def _read_metrics(client: Client, facts: Facts) -> None:
     seconds = _check_seconds(client._require_open_cluster())
     for broker, text in (await client.admin.ask_brokers(partial(_metrics, seconds=seconds))).items():
         if isinstance(text, FlyqError):
-            facts.record_failure("metrics", text, broker)
+            _record_failure(facts, "metrics", text, broker)
         else:
             facts.metrics[broker] = text
 

@@ -7,10 +7,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from flyq.cli.common.latest_batches import batches_before, end_offsets
 from flyq.client.bulk.concurrency import for_each
+from flyq.health.facts import KeyFacts, SplitKeys
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB, MIB
@@ -25,24 +24,6 @@ _PARTITIONS_PER_TOPIC = 64
 _BYTES_PER_PARTITION = 64 * KIB
 _TOTAL_BYTES = 64 * MIB
 _SECONDS = 5.0
-
-
-class SplitKeys(msgspec.Struct):
-    """`split` of a topic's `sampled` keys are in several partitions, where the partitioners `hashes` place them."""
-
-    topic: str
-    partitioner: str
-    sampled: int
-    split: int
-    hashes: tuple[str, ...]
-    may_be_chance: bool
-
-
-class KeyFacts(msgspec.Struct):
-    """`unread` has the topics that could not be sampled, with the reason."""
-
-    split: list[SplitKeys] = []
-    unread: dict[str, str] = {}
 
 
 async def sample_keys(cluster: Cluster, topics: Sequence[m.TopicDescription]) -> KeyFacts:

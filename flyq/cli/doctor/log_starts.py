@@ -5,21 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-import msgspec
+from flyq.health.facts import UndoneDeletion
 
 if TYPE_CHECKING:
     from flyq.client.admin.admin import Admin
     from flyq.client.admin.topics import BrokerLog
-
-
-class UndoneDeletion(msgspec.Struct):
-    """A partition whose log begins at `leader_start` on its leader, but at `follower_start` on an in-sync follower."""
-
-    topic: str
-    partition: int
-    leader_start: int
-    follower: int
-    follower_start: int
 
 
 async def collect(admin: Admin) -> list[UndoneDeletion]:

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-from enum import StrEnum
 from typing import TYPE_CHECKING
 
-import msgspec
-
+from flyq.health.facts import Cause, Probe
 from flyq.host.names import look_up
 from flyq.model.errors import FlyqError, RequestTimedOut
 from flyq.net.advice import COMMAND, Advice
@@ -19,43 +17,6 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
     from flyq.client.cluster.bootstrap import Address
-
-
-class Cause(StrEnum):
-    """Why a connection failed."""
-
-    NAME_RESOLUTION = "name resolution"
-    REFUSED = "refused"
-    TIMEOUT = "timeout"
-    CERTIFICATE_NAME = "certificate name"
-    CERTIFICATE_REJECTED = "certificate rejected"
-    CREDENTIALS_REFUSED = "credentials refused"
-    CONNECTION_LIMIT = "connection limit"
-    OTHER = "other"
-
-
-class Probe(msgspec.Struct):
-    """The result of connecting to an address: the broker's identity, or an error message and its class name.
-
-    `expected` is the ID of the broker that should respond, or None for any broker. `timed_out` means that there was no
-    response, so the broker may only be slow. `loopback` means that the address leads to this machine's loopback.
-    """
-
-    address: str
-    expected: int | None = None
-    broker_id: int | None = None
-    cluster_id: str = ""
-    version: str = ""
-    took_ms: float = 0.0
-    error: str = ""
-    error_name: str = ""
-    timed_out: bool = False
-    cause: Cause | None = None
-    loopback: bool = False
-
-    @property
-    def host(self) -> str:
-        return self.address.rpartition(":")[0].strip("[]")
 
 
 async def probe(

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from flyq.cli.common.output import number_list
 from flyq.model.ids import TopicPartition
 from flyq.model.racks import Racks, brokers_by_rack
 from flyq.model.reports.limits import abbreviate
 from flyq.model.reports.survival import Impact, Layout
+from flyq.model.units import number_list
 
 
 def loss_warnings(before: Layout, after: Layout, racks: Racks, racks_after: Racks) -> Iterator[str]:

@@ -38,5 +38,8 @@ class RestClients:
         errors = {broker: result for broker, result in results.items() if isinstance(result, FlyqError)}
         if denial := next((error for error in errors.values() if isinstance(error, NotAuthorized)), None):
             raise denial
-        rows = [it._asdict() | {"client": it.client and message_to_dict(it.client)} for it in client_notices(results)]
+        rows = [
+            finding.reason() | {"advice": finding.advice, "client": client and message_to_dict(client)}
+            for finding, client in client_notices(results)
+        ]
         return json_response({"notices": rows, "unchecked_brokers": sorted(errors)})

@@ -5,11 +5,9 @@ Group ids are percent-encoded in paths.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from aiohttp import web
@@ -34,7 +32,7 @@ from flyq.model.messages import history as h
 from flyq.model.messages import offset as o
 from flyq.model.messages.share import MAX_LISTED_JOBS, PartitionJobs
 from flyq.model.names import group_text, member_text
-from flyq.model.reports.group_lag import is_lagging, queue_fields
+from flyq.model.reports.group_lag import queue_fields
 from flyq.model.reports.group_reports import GroupReports, retention_fields, uncommitted_partitions, unknown_field
 from flyq.model.reports.lag_rows import (
     LagTotal,
@@ -44,33 +42,44 @@ from flyq.model.reports.lag_rows import (
     partition_lags,
     unscheduled_offsets,
 )
-from flyq.model.reports.lag_rules import is_election, partition_notices, stopped_notice
 from flyq.model.reports.queue_jobs import jobs_document, jobs_request, merge_jobs
 from flyq.protocol import apis
 from flyq.records.job_labels import add_labels, label_request
 
 _LABEL_SECONDS = 2.0
 _MAX_CONCURRENT_LABEL_READS = 4
-_MAX_OWN_OFFSETS = 500
-_OWN_LAG_SECONDS = 2.0
-"""The limits on measuring a list's lag with the caller's permissions, which takes a fetch for each offset."""
-
-LagsByLeader: TypeAlias = Mapping[int, Sequence[h.GroupTrend]]
-"""For each broker that has responded, the groups' lag in the partitions that it leads."""
 
 
-class _GroupLags(NamedTuple):
+class GroupLags(NamedTuple):
+    """The lag of groups, summed over the brokers that have responded.
+
+    A trend is the list of a group's earlier lag values, `trend_ms` apart.
+    """
+
     totals: defaultdict[bytes, LagTotal]
     trends: dict[bytes, list[int]]
     trend_ms: int
     offsets_left_out: int
     reports: GroupReports
-    by_leader: LagsByLeader
 
-    def fields(self, listing: o.GroupListing) -> dict[str, Any]:
+    @classmethod
+    async def of(cls, responses: Mapping[int, h.DescribeHistoryResponse | FlyqError]) -> GroupLags:
+        successes = [response for response in responses.values() if not isinstance(response, FlyqError)]
+        totals: defaultdict[bytes, LagTotal] = defaultdict(LagTotal)
+        trends: dict[bytes, list[int]] = {}
+        async for part in Paced(part for response in successes for part in response.groups):
+            totals[part.group].add_trend(part)
+            trends[part.group] = sum_trends(trends.get(part.group, ()), part.trend)
+        trend_ms = max((response.trend_ms for response in successes), default=0)
+        left_out = sum(response.offsets_left_out for response in successes)
+        return cls(totals, trends, trend_ms, left_out, GroupReports(responses.values()))
+
+    def row(self, listing: o.GroupListing) -> dict[str, Any]:
+        """Return a group's row in a list."""
         total = self.totals[listing.group]
         total.expect(listing.partitions, listing.uncommitted)
         return {
+            **_summary(listing),
             **unknown_field(total.unknown_starts),
             "lag": total.lag,
             "lag_seconds": total.least_seconds,
@@ -79,19 +88,6 @@ class _GroupLags(NamedTuple):
             **({} if total.jobs is None else _queue_totals(total)),
             **retention_fields(*self.reports.of(listing.group)),
         }
-
-
-class LaggingGroups(NamedTuple):
-    """The groups with lag, the number of offsets that were not measured, and each group's urgent missed records.
-
-    `notices` has a subject and an observation for each finding that is only information.
-    """
-
-    rows: list[dict[str, Any]]
-    offsets_left_out: int
-    missed: dict[str, int]
-    notices: Sequence[tuple[str, str]]
-    by_leader: LagsByLeader
 
 
 class RestGroups:
@@ -122,76 +118,11 @@ class RestGroups:
         found, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
         groups = [_summary(listing) for listing in found.groups]
         if flag(request.query, "lag") and groups:
-            for row, fields in zip(groups, await self._lag_fields(request, found.groups), strict=True):
-                row.update(fields)
+            lags = await self._group_lags(request, [listing.group for listing in found.groups])
+            groups = [lags.row(listing) for listing in found.groups]
         if message.active_first:
             return json_response({"groups": groups, "next_page": "", "more": found.more})
         return json_response({"groups": groups, "next_page": quote(found.groups[-1].group, "") if found.more else ""})
-
-    async def _lag_fields(self, request: web.Request, listings: list[o.GroupListing]) -> list[dict[str, Any]]:
-        if not self._dispatch.can_describe_cluster(request):
-            return await self._own_lag_fields(request, listings)
-        lags = await self._group_lags(request, [listing.group for listing in listings])
-        return [lags.fields(listing) for listing in listings]
-
-    async def _own_lag_fields(self, request: web.Request, listings: list[o.GroupListing]) -> list[dict[str, Any]]:
-        """Measure lag for a caller who may not get the leaders' reports. Beyond the limits, it is unknown."""
-        wanted, offsets_left = [], _MAX_OWN_OFFSETS
-        for listing in listings:
-            if (offsets := listing.partitions + listing.uncommitted) <= offsets_left:
-                wanted.append(listing.group)
-                offsets_left -= offsets
-        totals: dict[bytes, LagTotal] = {}
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_OWN_LAG_SECONDS):
-                names, reports = await self._topic_names(request), GroupReports(complete=False)
-                found, _ = await self._dispatch(request, apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(wanted))
-                for info in (info for info in found.groups if not info.error):
-                    rows = await self._partition_lags(request, info, _with_hidden(names, info), reports)
-                    totals[info.group] = LagTotal.of(rows)
-        return [_own_fields(listing, totals.get(listing.group)) for listing in listings]
-
-    async def own_lagging(self, request: web.Request) -> LaggingGroups:
-        """Like `lagging`, for a caller who may not describe the cluster. It covers one page of groups."""
-        page, _ = await self._dispatch(request, apis.LIST_GROUPS, o.ListGroupsRequest(active_first=True))
-        listings = [listing for listing in page.groups if listing.group != DEAD_LETTER_GROUP]
-        fields = await self._own_lag_fields(request, listings) if listings else []
-        rows = [_summary(listing) | lag for listing, lag in zip(listings, fields, strict=True)]
-        left_out = sum(row["partitions"] for row in rows if _is_unjudged(row))
-        rows = sorted((it for it in rows if it["lag"]), key=lambda it: (-(it["lag_seconds"] or 0) // 60, -it["lag"]))
-        return LaggingGroups(rows, left_out, {}, (), {})
-
-    async def lagging(self, request: web.Request) -> LaggingGroups:
-        """Return the groups that have lag and that the caller may see, the furthest behind in time first."""
-        measured = await self._group_lags(request)
-        lags = {group: total for group, total in measured.totals.items() if total.records}
-        listings: list[o.GroupListing] = []
-        message = o.ListGroupsRequest()
-        missed: dict[str, int] = {}
-        of_partitions: list[tuple[str, str]] = []
-        # An election is reported as its topic, because its group may have expired.
-        stopped = {group for group in measured.reports.stopped if is_election(group_text(group))}
-        while lags or measured.reports.by_group or measured.reports.stopped - stopped:
-            page, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
-            listings += [listing for listing in page.groups if listing.group in lags]
-            stopped |= measured.reports.stopped.intersection(listing.group for listing in page.groups)
-            for listing in page.groups:
-                if reports := measured.reports.of(listing.group):
-                    name = group_text(listing.group)
-                    of_partitions += [(f"group {name}", text) for text, _ in partition_notices(reports)]
-                    if records := sum(it.missed for it in reports if it.urgent):
-                        missed[name] = records
-            if not page.more:
-                break
-            message = o.ListGroupsRequest(page.groups[-1].group)
-            await asyncio.sleep(0)
-        # Sort by whole minutes: brokers measure at different moments, so an exact order would keep changing.
-        listings.sort(key=lambda listing: (-lags[listing.group].age.known // 60, -lags[listing.group].records))
-        rows = [_summary(listing) | measured.fields(listing) async for listing in Paced(listings)]
-        notices = [stopped_notice(group_text(group))[:2] for group in sorted(stopped)] + of_partitions
-        async for listing in Paced(sorted(listings, key=lambda it: (not it.members, lags[it.group].age.known // 60))):
-            notices += [(f"group {group_text(listing.group)}", text) for text, _ in lags[listing.group].notices()]
-        return LaggingGroups(rows, measured.offsets_left_out, missed, notices, measured.by_leader)
 
     async def topic_groups(self, request: web.Request) -> web.Response:
         """List the groups that subscribe to a topic or have offsets in it, with their lag in that topic."""
@@ -210,10 +141,8 @@ class RestGroups:
             or any(topic.name in member.topics for member in info.members)
         ]
         rows = []
-        of_leaders: defaultdict[bytes, LagTotal] = defaultdict(LagTotal)
-        reports = GroupReports(complete=False)
-        if wanted := [info.group for _, info, _ in readers if info.share or info.has_reports]:
-            of_leaders, *_, reports, _ = await self._group_lags(request, wanted)
+        wanted = [info.group for _, info, _ in readers]
+        of_leaders, *_, reports = await (self._group_lags(request, wanted) if wanted else GroupLags.of({}))
         for listing, info, committed in readers:
             total = LagTotal.of(await self._partition_lags(request, info, {topic.topic_id: topic.name}, reports))
             reported = of_leaders[info.group]
@@ -241,7 +170,7 @@ class RestGroups:
         if info.error:
             raise error_from_code(info.error, info.message, info.details)
         names = await self._topic_names(request)
-        of_leaders, trends, trend_ms, _, reports, _ = await self._group_lags(request, [group_id])
+        of_leaders, trends, trend_ms, _, reports = await self._group_lags(request, [group_id])
         rows = await self._partition_lags(request, info, _with_hidden(names, info), reports)
         offsets = [_partition(row, reports) for row in rows if row.entry is not None]
         uncommitted = [_partition(row, reports) for row in rows if row.entry is None and row.topic]
@@ -297,38 +226,15 @@ class RestGroups:
                 await add_labels(document["jobs"], fetch, _LABEL_SECONDS)
         return json_response(document)
 
-    async def _group_lags(self, request: web.Request, only: Sequence[bytes] = ()) -> _GroupLags:
-        """Return each group's lag, summed over the leaders that respond, and the sampling interval of the trends.
-
-        Unless `only` is empty, other groups may be omitted. A trend is the list of a group's earlier lag values. The
-        interval is in milliseconds.
-        """
-        if not self._dispatch.can_describe_cluster(request):
-            return _GroupLags(defaultdict(LagTotal), {}, 0, 0, GroupReports(complete=False), {})
+    async def _group_lags(self, request: web.Request, groups: Sequence[bytes]) -> GroupLags:
+        """Ask all brokers about some groups. Each reports only what the caller may describe."""
         message = h.DescribeHistoryRequest(
-            samples=False, events=False, groups=True, only_groups=list(only), group_partitions=True
+            samples=False, events=False, groups=True, only_groups=list(groups), group_partitions=True
         )
-        responses = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
-        successes = [response for response in responses.values() if not isinstance(response, FlyqError)]
-        totals: defaultdict[bytes, LagTotal] = defaultdict(LagTotal)
-        trends: dict[bytes, list[int]] = {}
-        async for part in Paced(part for response in successes for part in response.groups):
-            totals[part.group].add_trend(part)
-            trends[part.group] = sum_trends(trends.get(part.group, ()), part.trend)
-        trend_ms = max((response.trend_ms for response in successes), default=0)
-        left_out = sum(response.offsets_left_out for response in successes)
-        by_leader = {response.broker_id: response.groups for response in successes}
-        return _GroupLags(totals, trends, trend_ms, left_out, GroupReports(responses.values()), by_leader)
+        return await GroupLags.of(await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message))
 
     async def _topic_names(self, request: web.Request) -> dict[int, str]:
-        names: dict[int, str] = {}
-        message = m.MetadataRequest()
-        while True:
-            found, _ = await self._dispatch(request, apis.METADATA, message)
-            names.update((topic.topic_id, topic.name) for topic in found.topics)
-            if not found.next_page:
-                return names
-            message = m.MetadataRequest(after=found.next_page)
+        return {topic.topic_id: topic.name for topic in await self._dispatch.topics(request)}
 
     async def _partition_lags(
         self, request: web.Request, info: o.GroupInfo, names: dict[int, str], reports: GroupReports
@@ -343,26 +249,6 @@ class RestGroups:
 def _with_hidden(names: dict[int, str], info: o.GroupInfo) -> dict[int, str]:
     """Add an empty name for each of the group's topics that is deleted, or that the caller may not see."""
     return names | {entry.topic_id: "" for entry in info.offsets if entry.topic_id not in names}
-
-
-def _own_fields(listing: o.GroupListing, total: LagTotal | None) -> dict[str, Any]:
-    if total is None:
-        return {"lag": None, "lag_seconds": None, "late": False, "trend": []}
-    return {
-        **unknown_field(total.unknown_starts),
-        "lag": total.lag,
-        "lag_seconds": total.least_seconds,
-        "late": not listing.share and is_lagging(total.age.known),  # only leaders know since when a job is due
-        "trend": [],
-        **total.queue_fields(),
-    }
-
-
-def _is_unjudged(row: dict[str, Any]) -> bool:
-    """Whether a group could be late without the caller's own measurement showing it."""
-    if row["lag"] is None:
-        return True
-    return row["lag"] > 0 and (row["lag_seconds"] is None or "queue" in row)
 
 
 def _summary(listing: o.GroupListing) -> dict[str, Any]:

@@ -10,12 +10,13 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, broker_of
 from flyq.gateway.query import flag
-from flyq.gateway.responses import json_response, message_to_dict
+from flyq.gateway.responses import json_response, message_to_dict, problem_fields
 from flyq.gateway.rest.clients import RestClients
 from flyq.gateway.rest.cluster import RestCluster
 from flyq.gateway.rest.dead_letters import RestDeadLetters
 from flyq.gateway.rest.decoding import NO_SCHEMAS, Schemas
 from flyq.gateway.rest.groups import RestGroups
+from flyq.gateway.rest.health import RestHealth
 from flyq.gateway.rest.lookup import RestLookup
 from flyq.gateway.rest.records import RestRecords
 from flyq.gateway.rest.subjects import subject_routes
@@ -47,7 +48,8 @@ class Rest:
     ) -> None:
         self._dispatcher = RequestDispatcher(handler, can_describe_cluster)
         self._parts = (
-            RestCluster(self._dispatcher, wall_ms),
+            RestCluster(self._dispatcher),
+            RestHealth(self._dispatcher),
             RestDeadLetters(self._dispatcher, wall_ms, schemas),
             RestGroups(self._dispatcher, wall_ms),
             RestTransactions(self._dispatcher),
@@ -169,7 +171,7 @@ class Rest:
         found = await self._dispatch(request, apis.DESCRIBE_PARTITIONS, message)
         if flag(request.query, "leaders"):
             await self._update_from_leaders(request, message, found)
-        partitions = [{**message_to_dict(state), "healthy": not state.problems} for state in found.partitions]
+        partitions = [_partition_health(state) for state in found.partitions]
         return json_response(
             {"index": found.index, "partitions": partitions, "next_page": _format_next_page(found.next_page)}
         )
@@ -227,6 +229,11 @@ def _after(request: web.Request) -> str:
     if len(after) > 255:
         raise InvalidRequest("`after` exceeds the maximum length of a topic name")
     return after
+
+
+def _partition_health(state: c.PartitionDescription) -> dict[str, Any]:
+    problems = [problem_fields(problem.kind, problem.reason) for problem in state.problems]
+    return {**message_to_dict(state), "problems": problems, "healthy": not problems}
 
 
 def _after_partition(request: web.Request) -> list[Any] | None:

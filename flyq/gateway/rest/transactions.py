@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
@@ -11,22 +9,19 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.query import flag
-from flyq.gateway.responses import json_response
+from flyq.gateway.responses import json_response, problem_fields
 from flyq.health import codes
-from flyq.model.errors import FlyqError, InvalidRequest, error_from_code
-from flyq.model.limits import MAX_TRANSACTIONAL_ID
-from flyq.model.messages import transaction as t
-from flyq.model.names import group_text
-from flyq.model.reports.transaction_health import (
+from flyq.health.checks.transactions import (
     LONG_OPEN_SECONDS,
     MARKER_LATE_SECONDS,
     has_late_markers,
     is_open_too_long,
 )
+from flyq.model.errors import InvalidRequest, error_from_code
+from flyq.model.limits import MAX_TRANSACTIONAL_ID
+from flyq.model.messages import transaction as t
+from flyq.model.names import group_text
 from flyq.protocol import apis
-
-HEALTH_SECONDS = 2.0
-"""How long a health check waits for the list of transactions, which cannot be read without a controller."""
 
 
 class RestTransactions:
@@ -58,23 +53,6 @@ class RestTransactions:
             raise error_from_code(info.error, info.message, info.details)
         return json_response(_row(info))
 
-    async def problems(self, request: web.Request) -> list[tuple[str, str, str]]:
-        """Return the subject, code and reason for each overdue transaction that the caller may see."""
-        problems: list[tuple[str, str, str]] = []
-        message = t.DescribeTransactionsRequest(active_only=True)
-        # Ignore errors and timeouts: the other health checks report their causes, and must not be delayed.
-        with contextlib.suppress(FlyqError, TimeoutError):
-            async with asyncio.timeout(HEALTH_SECONDS):
-                while True:
-                    page, _ = await self._dispatch(request, apis.DESCRIBE_TRANSACTIONS, message)
-                    for info in page.transactions:
-                        subject = f"transaction {group_text(info.transactional_id)}"
-                        problems += [(subject, *problem) for problem in _problems(info).items()]
-                    if not page.more:
-                        break
-                    message.after = page.transactions[-1].transactional_id
-        return problems
-
 
 def _problems(info: t.TransactionInfo) -> dict[str, str]:
     problems = {}
@@ -101,7 +79,7 @@ def _row(info: t.TransactionInfo) -> dict[str, Any]:
             {"topic": topic, "partition": number, "awaits_marker": (topic, number) in unmarked}
             for topic, number in sorted(unmarked.union(info.partitions))
         ],
-        "problems": [{"kind": kind, "reason": reason} for kind, reason in _problems(info).items()],
+        "problems": [problem_fields(kind, reason) for kind, reason in _problems(info).items()],
     }
 
 

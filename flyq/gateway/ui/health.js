@@ -3,7 +3,7 @@ import { arrange, h, setChildren, visibleText } from "./dom.js";
 import { plural } from "./format.js";
 import { get } from "./live.js";
 import { inline, message } from "./markdown.js";
-import { CRITICAL_CODES, linkFor, MAX_LISTED_PER_KIND, state } from "./status.js";
+import { colourOf, linkFor, listFor, MAX_LISTED_PER_KIND, state } from "./status.js";
 
 const MAX_NAMED_GROUPS = 10;
 
@@ -14,24 +14,23 @@ async function advice(code, node) {
   // If it could not be loaded, the next click tries again.
   const entry = runbook?.[code] ?? ["See [the runbook](runbook.md)."];
   const render = (text) => inline(text, "runbook.md");
-  setChildren(
-    node,
-    entry.map((part) => (Array.isArray(part)
-      ? h(
-        "ul",
-        {},
-        part.map((item) => h("li", {}, render(item))),
-      )
-      : h("p", {}, render(part)))
-    ),
-  );
+  const list = (items) => h("ul", {}, items.map((item) => h("li", {}, render(item))));
+  setChildren(node, entry.map((part) => (Array.isArray(part) ? list(part) : h("p", {}, render(part)))));
+}
+
+export const isAboutGroup = ({ subject }) => subject?.kind === "group" || subject?.kind === "queue";
+
+/** The noun for many problems of one code. */
+function nounOf({ subject }) {
+  if (subject?.kind === "dead-letters") return "topic";
+  return subject?.kind ?? "finding";
 }
 
 /** Describe the first of many problems. Further groups are named, because each is a separate application. */
 function examples([first, ...others], total) {
   const text = [first.what, ": ", message(first.reason)];
-  if (!first.what.startsWith("group ") || !others.length) return text;
-  const names = others.slice(0, MAX_NAMED_GROUPS - 1).map((reason) => reason.what.slice("group ".length));
+  if (!isAboutGroup(first) || !others.length) return text;
+  const names = others.slice(0, MAX_NAMED_GROUPS - 1).map((reason) => reason.subject?.name ?? reason.what);
   const more = total - 1 - names.length;
   return [text, `. Also affected: ${names.join(", ")}${more ? ` and ${more} more` : ""}`];
 }
@@ -45,27 +44,32 @@ export class Reasons {
     this.entries = new Map();
   }
 
+  /** The broker lists the most severe problems first. */
   set(response) {
     const kinds = new Map();
     for (const reason of response.reasons) {
       if (!kinds.has(reason.code)) kinds.set(reason.code, []);
       kinds.get(reason.code).push(reason);
     }
-    const bySeverity = [...kinds].sort(([first], [other]) => CRITICAL_CODES.has(other) - CRITICAL_CODES.has(first));
-    const lines = bySeverity.flatMap(([code, reasons]) => {
+    const lines = new Map();
+    for (const [code, reasons] of kinds) {
       const total = response.counts?.[code] ?? reasons.length;
-      return total <= MAX_LISTED_PER_KIND
-        ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, message(first.reason)))
-        : [
-          this.line(
-            code,
-            reasons[0],
-            plural(total, /^(broker|group|topic|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"),
-            examples(reasons, total),
-          ),
-        ];
-    });
-    this.show(lines);
+      if (total <= MAX_LISTED_PER_KIND) {
+        for (const reason of reasons) this.addLine(lines, reason);
+      } else {
+        const [first] = reasons;
+        const label = plural(total, nounOf(first));
+        lines.set(code, this.line(code, first, label, listFor(first.subject), examples(reasons, total)));
+      }
+    }
+    this.show([...lines.values()]);
+  }
+
+  /** Add the line of one finding to a map by key. Findings can share their code and subject. */
+  addLine(lines, reason) {
+    let key = `${reason.code} ${reason.what}`;
+    while (lines.has(key)) key += "\n";
+    lines.set(key, this.line(key, reason, reason.what, linkFor(reason.subject), message(reason.reason)));
   }
 
   show(lines) {
@@ -74,35 +78,16 @@ export class Reasons {
     this.node.hidden = !lines.length;
   }
 
-  severity(code) {
-    return CRITICAL_CODES.has(code) ? "bad" : "warn";
+  colour(reason) {
+    return colourOf([reason]);
   }
 
-  link(subject) {
-    return linkFor(subject);
-  }
-
-  line(key, reason, what, text) {
-    const entries = this.entries.get(key) ?? this.createEntry(reason);
-    this.entries.set(key, entries);
-    const href = !this.isExpanded && this.link(reason.what);
-    setChildren(
-      entries.what,
-      state(
-        this.severity(reason.code),
-        href
-          ? h("a", {
-            href: what === reason.what
-              ? href
-              : href.startsWith("#/topics/")
-              ? "#/partitions?problems=1"
-              : /^#\/[^/?]*/.exec(href)[0],
-          }, what)
-          : what,
-      ),
-    );
-    setChildren(entries.why, text);
-    return entries.line;
+  line(key, reason, label, href, text) {
+    const entry = this.entries.get(key) ?? this.createEntry(reason);
+    this.entries.set(key, entry);
+    setChildren(entry.what, state(this.colour(reason), href && !this.isExpanded ? h("a", { href }, label) : label));
+    setChildren(entry.why, text);
+    return entry.line;
   }
 
   createEntry(reason) {
@@ -129,24 +114,13 @@ export class Reasons {
 
 /** Information that leaves the cluster healthy. Each subject has its own entry, because they rarely share a cause. */
 export class Notices extends Reasons {
-  severity() {
+  colour() {
     return "off";
-  }
-
-  /** Unlike a problem, a notice about a topic does not concern dead letters. */
-  link(subject) {
-    return subject.startsWith("topic ")
-      ? `#/topics/${encodeURIComponent(subject.slice("topic ".length))}`
-      : linkFor(subject);
   }
 
   set(notices) {
     const lines = new Map();
-    for (const notice of notices) {
-      let key = `${notice.code} ${notice.what}`;
-      while (lines.has(key)) key += "\n"; // clients can share an ID
-      lines.set(key, this.line(key, notice, notice.what, message(notice.reason)));
-    }
+    for (const notice of notices) this.addLine(lines, notice);
     this.show([...lines.values()]);
   }
 }

@@ -43,23 +43,11 @@ export const definitionList = (pairs) =>
     pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
   );
 
-/** The codes of problems that block clients. The others are less urgent. */
-export const CRITICAL_CODES = new Set([
-  "broker-fenced",
-  "offline",
-  "leaderless",
-  "broker-failed",
-  "no-controller",
-  "quorum",
-  "damaged-data",
-  "data-loss",
-  "broker-unreachable",
-  "disk-full",
-  "disk-stalled",
-  "under-min-isr",
-  "transaction-markers",
-  "remote-store",
-]);
+/** The kind of badge for some problems, each of which has the `severity` that the broker has given it. */
+export function colourOf(problems) {
+  if (!problems.length) return "ok";
+  return problems.some(({ severity }) => severity === "error") ? "bad" : "warn";
+}
 
 /** More problems of one kind count as one, because they usually share a cause such as a failed broker. */
 export const MAX_LISTED_PER_KIND = 3;
@@ -76,25 +64,27 @@ export function problemSummary(problems) {
   const labels = [...kinds].map(([kind, total]) =>
     `${total > 1 ? `${total} ` : ""}${kind.replace("-min-isr", " min ISR").replaceAll("-", " ")}`
   );
-  return state(
-    [...kinds.keys()].some((kind) => CRITICAL_CODES.has(kind)) ? "bad" : "warn",
-    labels.join(", "),
-    problems.map((problem) => problem.reason).join("\n"),
-  );
+  return state(colourOf(problems), labels.join(", "), problems.map((problem) => problem.reason).join("\n"));
 }
 
 /** Percent-encode an ID that a broker has displayed, with `\xNN` for backslashes and bytes that are not UTF-8. */
 const encodedId = (text) => encodeURIComponent(text).replace(/%5Cx([0-9a-f]{2})/g, (_, hex) => `%${hex.toUpperCase()}`);
 
-/** Return the URL of the page for a problem's subject, such as `broker 2` or `orders-3`, or null. */
-export function linkFor(subject) {
-  if (/^broker \d+$/.test(subject)) return "#/brokers";
-  if (subject.startsWith("client ")) return "#/clients";
-  if (subject.startsWith("group ")) return `#/groups/${encodedId(subject.slice("group ".length))}`;
-  if (subject.startsWith("topic ")) return `#/dead-letters/${encodeURIComponent(subject.slice("topic ".length))}`;
-  if (subject.startsWith("transaction ")) {
-    return pageUrl(["transactions"], { selected: subject.slice("transaction ".length) });
-  }
-  const found = /^(.+)-\d+$/.exec(subject);
-  return found ? `#/topics/${encodeURIComponent(found[1])}` : null;
-}
+const groupPages = { list: "#/groups", of: (name) => `#/groups/${encodedId(name)}` };
+const topicPage = (name) => pageUrl(["topics", name]);
+
+/** By the kind of a finding's subject: the page that lists all of that kind, and the page of one. */
+const PAGES = {
+  broker: { list: "#/brokers", of: () => "#/brokers" },
+  client: { list: "#/clients", of: () => "#/clients" },
+  topic: { list: "#/topics", of: topicPage },
+  partition: { list: "#/partitions?problems=1", of: topicPage },
+  group: groupPages,
+  queue: groupPages,
+  "dead-letters": { list: "#/dead-letters", of: (name) => pageUrl(["dead-letters", name]) },
+  transaction: { list: "#/transactions", of: (name) => pageUrl(["transactions"], { selected: name }) },
+};
+
+/** Return the URL of the page for a finding's subject, if it has one. */
+export const linkFor = (subject) => PAGES[subject?.kind]?.of(subject.name);
+export const listFor = (subject) => PAGES[subject?.kind]?.list;

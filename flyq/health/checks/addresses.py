@@ -1,14 +1,14 @@
-"""The checks of `flyq doctor` for bootstrap and advertised addresses. They do no I/O."""
+"""The checks for bootstrap and advertised addresses."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.cli.doctor.collector import Facts
-from flyq.cli.doctor.probes import Cause, Probe
 from flyq.health import codes
 from flyq.health.client_problems import CONNECTION_ADVICE
-from flyq.health.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.health.codes import ERROR, INFO, WARNING
+from flyq.health.facts import Cause, Facts, Probe
+from flyq.health.finding import Finding, passed, unknown
 from flyq.health.reachability import is_alive, is_down, unreachable_text
 
 _ADVERTISE = "set its listen.advertise to an address that clients can reach"
@@ -23,22 +23,22 @@ def bootstrap(facts: Facts) -> Iterator[Finding]:
         subject = f"bootstrap {probe.address}"
         if probe.broker_id is not None:
             observation = f"broker {probe.broker_id} of cluster {probe.cluster_id} responded in {probe.took_ms:g} ms"
-            yield Finding(OK, codes.BOOTSTRAP_UNREACHABLE, subject, observation)
+            yield passed(codes.BOOTSTRAP_UNREACHABLE, subject, observation)
         elif probe.error_name == "NotUpgraded":
             # Something answered at this address, but did not upgrade the connection to the FlyQ protocol.
             advice = "use the client port (listen.port, 7171 by default) and a host name that the broker allows"
-            yield Finding(ERROR, codes.NOT_FLYQ, subject, probe.error, advice)
+            yield Finding(codes.NOT_FLYQ, subject, probe.error, advice)
         elif probe.error_name == "AuthenticationFailed":
-            yield Finding(ERROR, codes.CERTIFICATE, subject, probe.error, "use a valid client certificate")
+            yield Finding(codes.CERTIFICATE, subject, probe.error, "use a valid client certificate", ERROR)
         else:
             advice = _advice_for_cause(probe) or "start the broker, or check the address and firewall"
             if is_alive(facts.cluster, owner := owners.get(probe.address)):
                 advice = f"broker {owner} is running: see the finding for its advertised address"
             severity = WARNING if responded else ERROR
             if probe.timed_out:
-                yield unknown(codes.BOOTSTRAP_UNREACHABLE, subject, probe.error, advice)._replace(severity=severity)
+                yield unknown(codes.BOOTSTRAP_UNREACHABLE, subject, probe.error, advice, severity)
             else:
-                yield Finding(severity, codes.BOOTSTRAP_UNREACHABLE, subject, probe.error, advice)
+                yield Finding(codes.BOOTSTRAP_UNREACHABLE, subject, probe.error, advice, severity)
 
 
 def advertised(facts: Facts) -> Iterator[Finding]:
@@ -47,7 +47,7 @@ def advertised(facts: Facts) -> Iterator[Finding]:
     for probe in facts.advertised:
         subject = f"broker {probe.expected} at {probe.address}"
         if probe.broker_id == probe.expected:
-            yield Finding(OK, codes.ADVERTISED_UNREACHABLE, subject, f"reachable from here, in {probe.took_ms:g} ms")
+            yield passed(codes.ADVERTISED_UNREACHABLE, subject, f"reachable from here, in {probe.took_ms:g} ms")
             continue
         error = probe.error or f"this address belongs to broker {probe.broker_id}"
         alive = is_alive(facts.cluster, probe.expected)
@@ -64,7 +64,7 @@ def advertised(facts: Facts) -> Iterator[Finding]:
         if probe.timed_out and alive:
             yield unknown(codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
         else:
-            yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
+            yield Finding(codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
 
 
 def bindings(facts: Facts) -> Iterator[Finding]:
@@ -73,7 +73,7 @@ def bindings(facts: Facts) -> Iterator[Finding]:
     for broker_id, broker in sorted(facts.brokers.items()):
         for warning in broker.about.address_warnings if broker.about is not None else ():
             advice = "see docs/operations/listeners.md#address-checks"
-            yield Finding(severity, codes.ADVERTISED_UNREACHABLE, f"addresses of broker {broker_id}", warning, advice)
+            yield Finding(codes.ADVERTISED_UNREACHABLE, f"addresses of broker {broker_id}", warning, advice, severity)
 
 
 def _advice_for_cause(probe: Probe) -> str:

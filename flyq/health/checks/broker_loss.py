@@ -1,21 +1,21 @@
-"""The check of `flyq doctor` for whether the cluster survives the loss of each broker. It does no I/O."""
+"""The check for whether the cluster survives the loss of each broker."""
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable, Iterator
 
-from flyq.cli.common.output import number_list
-from flyq.cli.doctor.collector import Facts
-from flyq.cli.doctor.survival import layout_of
 from flyq.health import codes
-from flyq.health.finding import INFO, OK, WARNING, Finding
+from flyq.health.codes import INFO, WARNING
+from flyq.health.facts import Facts
+from flyq.health.finding import Finding, passed
 from flyq.health.hosts import hosts_as_racks, registered_hosts
 from flyq.health.missing_replicas import steps_to_rejoin
-from flyq.health.voters import RAISE_REPLICATION
+from flyq.health.voters import RAISE_REPLICATION, current_voters
 from flyq.model.messages.cluster import DescribeClusterResponse
 from flyq.model.reports.limits import abbreviate
-from flyq.model.reports.survival import USUAL_REPLICATION_FACTOR, Impact, Layout, Partition
+from flyq.model.reports.survival import USUAL_REPLICATION_FACTOR, Impact, Layout, Partition, partitions_of
+from flyq.model.units import number_list
 
 
 def each_broker(facts: Facts) -> Iterator[Finding]:
@@ -29,19 +29,28 @@ def each_broker(facts: Facts) -> Iterator[Finding]:
         if impact.loses_quorum or impact.partitions:
             severity = INFO if _may_be_intended(cluster, impact) else WARNING
             advice = "; then ".join(_steps(cluster, layout, impact))
-            yield Finding(severity, codes.BROKER_LOSS, f"loss of broker {broker}", _describe(layout, impact), advice)
+            yield Finding(codes.BROKER_LOSS, f"loss of broker {broker}", _describe(layout, impact), advice, severity)
         else:
             survivable.append(broker)
     if not survivable:
         return
     subject = f"loss of broker {' or '.join(map(str, survivable))}"
     if facts.has_all_topics:
-        yield Finding(
-            OK, codes.BROKER_LOSS, subject, "the quorum survives, and no available partition loses reads or writes"
+        yield passed(
+            codes.BROKER_LOSS, subject, "the quorum survives, and no available partition loses reads or writes"
         )
     else:
         observation = "the quorum survives; whether all partitions do is unknown, because some topics were not checked"
-        yield Finding(INFO, codes.BROKER_LOSS, subject, observation, "resolve the not-told findings")
+        yield Finding(codes.BROKER_LOSS, subject, observation, "resolve the not-told findings", INFO)
+
+
+def layout_of(facts: Facts) -> Layout:
+    """Return the layout according to the cluster, so that brokers count even if they are unreachable from here."""
+    brokers = facts.cluster.brokers if facts.cluster is not None else []
+    voters = frozenset(current_voters(facts.raft.values()) or (info.broker_id for info in brokers if info.voter))
+    running = {info.broker_id for info in brokers if not info.fenced}
+    unable_to_vote = {node for node, status in facts.raft.items() if status.writer_stalled or not status.full}
+    return Layout(voters, (voters & running) - unable_to_vote, partitions_of(facts.topics, running))
 
 
 def _may_be_intended(cluster: DescribeClusterResponse, impact: Impact) -> bool:

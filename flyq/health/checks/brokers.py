@@ -1,27 +1,23 @@
-"""Doctor checks for brokers, without I/O.
-
-A finding's code names the problem that was checked for, so `OK` findings also have codes such as `BROKER_UNREACHABLE`.
-"""
+"""Checks of the brokers."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
 
-from flyq.broker.monitoring.health import LOW_DISK_FRACTION
-from flyq.cli.common.output import short_seconds
-from flyq.cli.doctor.collector import BrokerFacts, Facts
-from flyq.cli.doctor.probes import Probe
 from flyq.health import codes
-from flyq.health.checks.clocks import CLOCK_SKEW_WARNING_MS
-from flyq.health.disks import disk_reasons
-from flyq.health.finding import ERROR, INFO, OK, WARNING, Finding, unknown
+from flyq.health.checks.clocks import CLOCK_SKEW_WARNING_MS, skew_severity
+from flyq.health.codes import ERROR, INFO, WARNING
+from flyq.health.disks import LOW_DISK_FRACTION, disk_reasons
+from flyq.health.facts import BrokerFacts, Facts, Probe
+from flyq.health.finding import Finding, Subject, broker_subject, passed, unknown
 from flyq.health.reachability import is_alive, unreachable_text
+from flyq.health.slow_brokers import slow_broker_notices
 from flyq.model.listeners import KAFKA, listener_protocols
 from flyq.model.messages.broker import DescribeBrokerResponse, LatencyInfo
 from flyq.model.reports.limits import abbreviate
-from flyq.model.slow_broker import slow_broker_notices, suspension_text
-from flyq.model.units import format_size
+from flyq.model.slow_broker import suspension_text
+from flyq.model.units import format_size, short_seconds
 
 DISK_FREE_WARNING_FRACTION = 0.15
 SLOW_FSYNC_US = 250_000
@@ -31,18 +27,11 @@ MIN_SAMPLES = 100
 MIN_RECENT_FLUSHES = 5
 """Minimum sample count for a recent median. A slow disk completes few flushes."""
 OPEN_FILES_WARNING_FRACTION = 0.8
-CLOCK_SKEW_ERROR_MS = 30_000
 CERTIFICATE_WARNING_DAYS = 30
 DAY_MS = 86_400_000
 MEMORY_FILESYSTEMS = ("tmpfs", "ramfs")
 NETWORK_FILESYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "fuse.sshfs", "9p")
 _CHECK_PROCESS = "check the broker's process and log"
-_WARNING_ADVICE = {
-    codes.SLOW_LINK: "writes wait for this link: check the latency, loss and bandwidth between the two brokers",
-    codes.BACKLOG_GROWING: "raise the work's bandwidth limit, write less, or spread the partitions over more brokers",
-    codes.REMOTE_COMPARISON: "reads are not affected; see the runbook",
-}
-"""The problems that a broker reports and that are only warnings."""
 
 
 def listeners(facts: Facts) -> Iterator[Finding]:
@@ -55,7 +44,7 @@ def listeners(facts: Facts) -> Iterator[Finding]:
             key = f"listeners.{name}.{'kafka_port' if protocol == KAFKA else 'port'}"
             observation = f"lacks {key}, so clients of the listener {name} cannot reach it"
             advice = "configure the listener on this broker as on the others, and restart it"
-            yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, f"broker {broker_id}", observation, advice)
+            yield Finding(codes.ADVERTISED_UNREACHABLE, f"broker {broker_id}", observation, advice)
 
 
 def cluster_ids(facts: Facts) -> Iterator[Finding]:
@@ -67,9 +56,9 @@ def cluster_ids(facts: Facts) -> Iterator[Finding]:
     if len(found) > 1:
         observation = "; ".join(f"{cluster}: {abbreviate(addresses)}" for cluster, addresses in found.items())
         advice = "these are different clusters: use the addresses of only one"
-        yield Finding(ERROR, codes.CLUSTER_ID, "cluster id", observation, advice)
+        yield Finding(codes.CLUSTER_ID, "cluster id", observation, advice)
     elif found:
-        yield Finding(OK, codes.CLUSTER_ID, "cluster id", f"{next(iter(found))} on {_responders(facts)}")
+        yield passed(codes.CLUSTER_ID, "cluster id", f"{next(iter(found))} on {_responders(facts)}")
 
 
 def versions(facts: Facts) -> Iterator[Finding]:
@@ -81,29 +70,29 @@ def versions(facts: Facts) -> Iterator[Finding]:
         oldest_first = sorted(found, key=lambda version: [int(number) for number in re.findall(r"[0-9]{1,9}", version)])
         observation = "; ".join(f"{version}: {abbreviate(sorted(found[version]))}" for version in oldest_first)
         advice = "upgrade all brokers to the same version"
-        yield Finding(WARNING, codes.VERSIONS, "versions of brokers", observation, advice)
+        yield Finding(codes.VERSIONS, "versions of brokers", observation, advice)
     elif found:
         version = next(iter(found))
         if version != facts.version:
             observation = f"the brokers run {version}, this command is {facts.version}"
-            yield Finding(INFO, codes.VERSIONS, "versions", observation, "use the same CLI version as the brokers")
+            yield Finding(codes.VERSIONS, "versions", observation, "use the same CLI version as the brokers", INFO)
         else:
-            yield Finding(OK, codes.VERSIONS, "versions", f"{version} on {_responders(facts)}")
+            yield passed(codes.VERSIONS, "versions", f"{version} on {_responders(facts)}")
 
 
 def accelerators(facts: Facts) -> Iterator[Finding]:
     """Check whether this installation and the brokers use the compiled modules."""
     advice = "the pure Python implementation is slower; see the runbook"
     if facts.accelerator_problem:
-        yield Finding(INFO, codes.ACCELERATOR, "accelerator", f"not in use here: {facts.accelerator_problem}", advice)
+        yield Finding(codes.ACCELERATOR, "accelerator", f"not in use here: {facts.accelerator_problem}", advice)
     else:
-        yield Finding(OK, codes.ACCELERATOR, "accelerator", "in use here")
+        yield passed(codes.ACCELERATOR, "accelerator", "in use here")
     if pure_python := [
         str(broker_id)
         for broker_id, broker in sorted(facts.brokers.items())
         if broker.about and not broker.about.accelerator
     ]:
-        yield Finding(INFO, codes.ACCELERATOR, "accelerator", f"not in use on broker {abbreviate(pure_python)}", advice)
+        yield Finding(codes.ACCELERATOR, "accelerator", f"not in use on broker {abbreviate(pure_python)}", advice)
 
 
 def builds(facts: Facts) -> Iterator[Finding]:
@@ -114,7 +103,7 @@ def builds(facts: Facts) -> Iterator[Finding]:
             brokers.setdefault("compiled" if broker.about.compiled_core else "interpreted", []).append(str(broker_id))
     if brokers:
         seen = "; ".join(f"{build} on broker {abbreviate(ids)}" for build, ids in sorted(brokers.items()))
-        yield Finding(OK, codes.ACCELERATOR, "core", seen)
+        yield passed(codes.ACCELERATOR, "core", seen)
 
 
 def _by_broker(facts: Facts) -> dict[int, Probe]:
@@ -130,48 +119,64 @@ def _responders(facts: Facts) -> str:
     return f"broker {abbreviate([str(broker_id) for broker_id in sorted(responded)])}"
 
 
-def brokers(facts: Facts) -> Iterator[Finding]:
-    """Check each broker's fencing state and self-reported diagnostics."""
-    fenced = {broker.broker_id for broker in facts.cluster.brokers if broker.fenced} if facts.cluster else set()
-    for broker_id in sorted(fenced):
-        observation = "the broker is fenced after missing heartbeats and leads no partitions"
-        advice = "start the broker, or check its log for connection errors"
-        yield Finding(ERROR, codes.BROKER_FENCED, f"broker {broker_id}", observation, advice)
-    # `about` holds the diagnostics that a broker reported about itself, or None if the request failed.
+def state(facts: Facts) -> Iterator[Finding]:
+    """Report the brokers that are fenced or do not respond, and the problems that the others report."""
+    registered = {it.broker_id: it for it in facts.cluster.brokers} if facts.cluster else {}
+    for broker_id in sorted({*registered, *facts.brokers}):
+        subject, described, broker = broker_subject(broker_id), registered.get(broker_id), facts.brokers.get(broker_id)
+        if described is not None and described.fenced:
+            observation = "the broker is fenced after missing heartbeats and leads no partitions"
+            advice = "start the broker, or check its log for connection errors"
+            yield Finding(codes.BROKER_FENCED, subject, observation, advice)
+        if broker is not None and broker.about is None:
+            yield from _without_diagnostics(facts, broker_id, broker)
+        reported = [(it.code, it.text) for it in broker.about.reasons] if broker and broker.about else []
+        if described is not None:  # the metadata knows the disk of a broker that does not report it
+            reported += disk_reasons(described, dict(reported))
+        for code, text in reported:
+            yield Finding(code, subject, text)
+
+
+def notices(facts: Facts) -> Iterator[Finding]:
+    """Report what brokers notice without failing their health probes."""
+    for broker_id, about in facts.broker_descriptions().items():
+        for notice in about.notices:
+            yield Finding(notice.code, broker_subject(broker_id), notice.text, severity=INFO if notice.advisory else "")
+
+
+def slowness(facts: Facts) -> Iterator[Finding]:
+    """Report the brokers that are slow or demoted."""
     registered = facts.cluster.brokers if facts.cluster else []
     for described in registered:
-        about = facts.brokers.get(described.broker_id, BrokerFacts()).about
-        # Add the disk problems known from the cluster metadata, unless the broker has reported them itself.
-        for code, observation in disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
-            yield Finding(ERROR, code, f"broker {described.broker_id}", observation, "see the runbook")
+        subject = broker_subject(described.broker_id)
         for code, observation in slow_broker_notices(described, registered, facts.partitions):
-            severity = WARNING if code == codes.SLOW_BROKER else INFO  # an operator's demotion is intended
-            yield Finding(severity, code, f"broker {described.broker_id}", observation, "see the runbook")
+            yield Finding(code, subject, observation)
         if described.suspension and not (described.slow or described.demoted):
-            yield Finding(OK, codes.SLOW_BROKER, f"broker {described.broker_id}", suspension_text(described))
-    for broker_id, broker in sorted(facts.brokers.items()):
-        subject = f"broker {broker_id}"
-        if broker.about is None:
-            yield from _without_diagnostics(facts, broker_id, broker)
-            continue
-        problems = [finding for check in _CHECKS for finding in check(subject, broker, broker.about, facts.now_ms)]
-        yield from problems
-        if not any(finding.is_problem for finding in problems):
-            about = broker.about
-            yield Finding(OK, codes.BROKER_UNREACHABLE, subject, _summary(about))
+            yield passed(codes.SLOW_BROKER, subject, suspension_text(described))
+
+
+def machines(facts: Facts) -> Iterator[Finding]:
+    """Check each broker's clock, disk, open files and certificates."""
+    for broker_id, about in facts.broker_descriptions().items():
+        subject, broker = broker_subject(broker_id), facts.brokers[broker_id]
+        found = [finding for check in _CHECKS for finding in check(subject, broker, about, facts.now_ms)]
+        yield from found
+        has_reported = about.reasons or not all(notice.advisory for notice in about.notices)
+        if not has_reported and not any(finding.is_problem for finding in found):
+            yield passed(codes.BROKER_UNREACHABLE, subject, _summary(about))
 
 
 def _without_diagnostics(facts: Facts, broker_id: int, broker: BrokerFacts) -> Iterator[Finding]:
     if broker.error in facts.denied:
         return
-    subject, observation = f"broker {broker_id}", unreachable_text(facts.cluster, broker_id, broker.error)
+    subject, observation = broker_subject(broker_id), unreachable_text(facts.cluster, broker_id, broker.error)
     if not is_alive(facts.cluster, broker_id):
-        yield Finding(ERROR, codes.BROKER_UNREACHABLE, subject, observation, _CHECK_PROCESS)
+        yield Finding(codes.BROKER_UNREACHABLE, subject, observation, _CHECK_PROCESS)
     elif broker.timed_out:
         yield unknown(codes.BROKER_UNREACHABLE, subject, observation, _CHECK_PROCESS)
     else:
         advice = "its disk, clock and certificates were not checked; see the finding for its address"
-        yield Finding(WARNING, codes.BROKER_UNREACHABLE, subject, observation, advice)
+        yield Finding(codes.BROKER_UNREACHABLE, subject, observation, advice, WARNING)
 
 
 def _summary(diagnostics: DescribeBrokerResponse) -> str:
@@ -185,27 +190,16 @@ def _summary(diagnostics: DescribeBrokerResponse) -> str:
     )
 
 
-def _reported_problems(
-    subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int
-) -> Iterator[Finding]:
-    reported = [(reason.code, reason.text, False) for reason in diagnostics.reasons]
-    reported += [(notice.code, notice.text, notice.advisory) for notice in diagnostics.notices]
-    for code, text, advisory in reported:
-        severity = INFO if advisory else WARNING if code in _WARNING_ADVICE else ERROR
-        yield Finding(severity, code, subject, text, _WARNING_ADVICE.get(code, "see the runbook"))
-
-
-def _clock(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+def _clock(subject: Subject, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
     # The broker's clock is `ahead_ms` ahead of this machine's. `unsure_ms` is the uncertainty of that measurement.
     skew_ms = abs(broker.ahead_ms) - broker.unsure_ms
     if diagnostics.wall_ms >= 0 and skew_ms > CLOCK_SKEW_WARNING_MS:
         direction = "ahead of" if broker.ahead_ms > 0 else "behind"
         observation = f"its clock is {short_seconds(abs(broker.ahead_ms) / 1000)} {direction} this machine's"
-        advice = "synchronize both clocks with NTP: timestamps, retention and certificates depend on them"
-        yield Finding(ERROR if skew_ms > CLOCK_SKEW_ERROR_MS else WARNING, codes.CLOCK, subject, observation, advice)
+        yield Finding(codes.CLOCK, subject, observation, severity=skew_severity(skew_ms))
 
 
-def _disk(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+def _disk(subject: Subject, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
     # Below LOW_DISK_FRACTION, the broker reports the problem itself.
     if (
         diagnostics.disk_total > 0
@@ -215,19 +209,19 @@ def _disk(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse
     ):
         observation = f"{format_size(diagnostics.disk_free)} of {format_size(diagnostics.disk_total)} are free"
         advice = "shorten retention, delete topics, or add disk space"
-        yield Finding(WARNING, codes.DISK_FULL, subject, observation, advice)
+        yield Finding(codes.DISK_FULL, subject, observation, advice, WARNING)
     if diagnostics.filesystem in MEMORY_FILESYSTEMS:
         observation = f"its data directory is on {diagnostics.filesystem}: data is lost on reboot"
-        yield Finding(WARNING, codes.FILESYSTEM, subject, observation, "move broker.data_dir to a disk")
+        yield Finding(codes.FILESYSTEM, subject, observation, "move broker.data_dir to a disk")
     elif diagnostics.filesystem in NETWORK_FILESYSTEMS:
         observation = (
             f"its data directory is on {diagnostics.filesystem}: fsync may be less durable than on a local disk"
         )
-        yield Finding(WARNING, codes.FILESYSTEM, subject, observation, "use a local disk with ext4 or xfs")
+        yield Finding(codes.FILESYSTEM, subject, observation, "use a local disk with ext4 or xfs")
     elif diagnostics.filesystem == "zfs":
         observation = "its data directory is on zfs, where the disk reserve takes no space: a full disk may stay full"
         advice = "keep free space that you can release, such as another dataset's reservation, or use ext4 or xfs"
-        yield Finding(WARNING, codes.FILESYSTEM, subject, observation, advice)
+        yield Finding(codes.FILESYSTEM, subject, observation, advice)
 
 
 def _is_still_slow(since_start: LatencyInfo, recent: LatencyInfo | None, limit_us: int) -> bool:
@@ -238,53 +232,49 @@ def _is_still_slow(since_start: LatencyInfo, recent: LatencyInfo | None, limit_u
     return since_start.count >= MIN_SAMPLES and min(since_start.p99_us, (recent or since_start).p99_us) > limit_us
 
 
-def _fsync(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+def _fsync(subject: Subject, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
     advice, recent = "acks=all waits for fsync: use a faster disk or reduce other I/O", diagnostics.recent_fsync
     if _is_still_slow(diagnostics.fsync, recent, SLOW_FSYNC_US):
         median_ms = (recent or diagnostics.fsync).p50_us / 1000
         observation = f"fsync p99 exceeds {SLOW_FSYNC_US // 1000} ms (p50 {median_ms:g} ms)"
-        yield Finding(WARNING, codes.SLOW_FSYNC, subject, observation, advice)
+        yield Finding(codes.SLOW_FSYNC, subject, observation, advice)
     elif recent is not None and recent.count >= MIN_RECENT_FLUSHES and recent.p50_us > SLOW_FSYNC_US:
         observation = f"most recent flushes exceed {SLOW_FSYNC_US // 1000} ms (mean {recent.mean_us // 1000} ms)"
-        yield Finding(WARNING, codes.SLOW_FSYNC, subject, observation, advice)
+        yield Finding(codes.SLOW_FSYNC, subject, observation, advice)
     if _is_still_slow(diagnostics.loop_lag, diagnostics.recent_loop_lag, SLOW_LOOP_US):
         observation = f"event loop lag p99 exceeds {SLOW_LOOP_US // 1000} ms: the broker is short of CPU"
         advice = "reduce other load, or use more brokers or a faster machine"
-        yield Finding(WARNING, codes.LOOP_LAG, subject, observation, advice)
+        yield Finding(codes.LOOP_LAG, subject, observation, advice)
 
 
-def _files(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+def _files(subject: Subject, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
     limit = diagnostics.open_files_limit
     if limit > 0 and diagnostics.open_files > OPEN_FILES_WARNING_FRACTION * limit:
         observation = f"{diagnostics.open_files} of at most {limit} files are open"
         advice = "raise the limit (LimitNOFILE of the unit, ulimit -n), or lower storage.open_segment_files"
-        yield Finding(WARNING, codes.OPEN_FILES, subject, observation, advice)
+        yield Finding(codes.OPEN_FILES, subject, observation, advice)
 
 
 def _certificates(
-    subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, now_ms: int
+    subject: Subject, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, now_ms: int
 ) -> Iterator[Finding]:
     for problem in dict.fromkeys(
         certificate.problem for certificate in diagnostics.certificates if certificate.problem
     ):
         advice = "replace the files and run flyq config check before restarting (docs/operations/certificates.md)"
-        yield Finding(ERROR, codes.CERTIFICATE, subject, problem, advice)
+        yield Finding(codes.CERTIFICATE, subject, problem, advice, ERROR)
     for certificate in diagnostics.certificates:
         remaining_ms = certificate.expires_ms - now_ms
         if remaining_ms < CERTIFICATE_WARNING_DAYS * DAY_MS:
             when = f"expires in {max(0, remaining_ms) // DAY_MS} days" if remaining_ms > 0 else "has expired"
             advice = "run flyq admin certificates renew (docs/operations/certificates.md)"
             severity = WARNING if remaining_ms > 0 else ERROR
-            yield Finding(severity, codes.CERTIFICATE, subject, f"its {certificate.use} certificate {when}", advice)
+            yield Finding(codes.CERTIFICATE, subject, f"its {certificate.use} certificate {when}", advice, severity)
     if diagnostics.exposed:
         observation = "the broker accepts plaintext connections from other machines"
         yield Finding(
-            WARNING,
-            codes.PLAIN_TEXT,
-            subject,
-            observation,
-            "enable TLS, or listen only on loopback or a trusted network",
+            codes.PLAIN_TEXT, subject, observation, "enable TLS, or listen only on loopback or a trusted network"
         )
 
 
-_CHECKS = (_reported_problems, _clock, _disk, _fsync, _files, _certificates)
+_CHECKS = (_clock, _disk, _fsync, _files, _certificates)

@@ -1,14 +1,15 @@
-"""The `flyq doctor` checks for expiry: of its own credential, and of records when they arrive. They do no I/O."""
+"""The checks for expiry: of its own credential, and of records when they arrive."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
 
-from flyq.cli.doctor.collector import Facts
 from flyq.health import codes
 from flyq.health.checks.brokers import CERTIFICATE_WARNING_DAYS, DAY_MS
-from flyq.health.finding import ERROR, INFO, WARNING, Finding
+from flyq.health.codes import ERROR, INFO, WARNING
+from flyq.health.facts import Facts
+from flyq.health.finding import Finding
 from flyq.model.inputs.times import format_time_ms
 
 RECENT_MS = 3_600_000
@@ -35,7 +36,7 @@ def own_credential(facts: Facts) -> Iterator[Finding]:
             severity, observation = INFO if is_early else WARNING, f"its {kind} expires at {format_time_ms(expires_ms)}"
         else:
             continue
-        yield Finding(severity, codes.CREDENTIAL_EXPIRING, "this client", observation, _RENEWAL[kind])
+        yield Finding(codes.CREDENTIAL_EXPIRING, "this client", observation, _RENEWAL[kind], severity)
 
 
 def expired_on_arrival(facts: Facts) -> Iterator[Finding]:
@@ -51,4 +52,4 @@ def expired_on_arrival(facts: Facts) -> Iterator[Finding]:
             f"{count} record(s) arrived with timestamps older than retention.ms, so retention deletes them early"
         )
         advice = "send timestamps in milliseconds, not seconds; for old data, raise the topic's retention.ms"
-        yield Finding(WARNING, codes.EXPIRED_ON_ARRIVAL, f"topic {topic}", observation, advice)
+        yield Finding(codes.EXPIRED_ON_ARRIVAL, f"topic {topic}", observation, advice)

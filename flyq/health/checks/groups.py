@@ -1,17 +1,21 @@
-"""The `flyq doctor` check for consumer groups that are far behind. It does no I/O."""
+"""Checks of consumer groups: their lag, coordinators and waiting clients."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from flyq.cli.doctor.collector import Facts
 from flyq.health import codes
-from flyq.health.finding import INFO, WARNING, Finding
-from flyq.model.reports.group_lag import is_lagging
+from flyq.health.checks.clocks import explained_groups
+from flyq.health.codes import INFO, WARNING
+from flyq.health.facts import Facts
+from flyq.health.finding import Finding, group_subject, passed
+from flyq.model.messages.offset import GroupListing, WaitingClients
+from flyq.model.names import group_text
+from flyq.model.reports.group_lag import GROUP_LATE_SECONDS, is_lagging
 from flyq.model.reports.lag_rows import PartitionLag
 from flyq.model.reports.limits import Priority, abbreviate, group_priority
-from flyq.model.units import counted, short_seconds
+from flyq.model.units import short_seconds
 
 _ONE_READER = (
     "a partition has one reader, so its consumer is stuck or too slow: flyq admin groups describe names it; check its "
@@ -24,62 +28,70 @@ _NO_READER = "check members with flyq admin groups describe; start consumers, or
 
 
 class _Late(NamedTuple):
-    """A partition in which a group is behind. `age_seconds` is by the record's timestamp, which may hide a wait."""
+    """A partition in which a group's next record has waited for `seconds`."""
 
     position: PartitionLag
     seconds: float
-    age_seconds: float
 
 
-def group_lag(facts: Facts) -> Iterator[Finding]:
-    """Report groups that are far behind, each with its worst partition.
+def lag(facts: Facts) -> Iterator[Finding]:
+    """Report the late groups and queues, those in use first.
 
-    A wait that the record's timestamp does not show is only information, because consumers may wait for that time.
+    The partitions' leaders decide, unless the collector has measured the age of a group's records itself.
     """
-    lagging: dict[bytes, list[_Late]] = {}
-    dated_ahead: dict[bytes, list[_Late]] = {}
-    for late in _late_partitions(facts):
-        (lagging if is_lagging(late.age_seconds) else dated_ahead).setdefault(late.position.group, []).append(late)
-    if observations := [_observation(found) for group, found in sorted(dated_ahead.items()) if group not in lagging]:
-        advice = "unless the consumers wait for their records' timestamps, check them and the producers' clocks"
-        observation = f"{abbreviate(observations)}, at a record that is dated after its arrival"
-        yield Finding(INFO, codes.CONSUMER_LAG, "groups", observation, advice)
-    running = {listing.group for listing in facts.groups if listing.members}
+    totals, measured = facts.reported_lags, _late_partitions(facts)
+    listings = {listing.group: listing for listing in facts.groups}
+    judged = {it.group for it in facts.lagging if it.jobs is None and it.seconds is not None}
+    judged -= {it.group for it in facts.lagging if it.topic in facts.unreadable_topics}
+    judged |= explained_groups(facts).keys()
+    ranked: list[tuple[Priority, Finding]] = []
+    for group in dict.fromkeys([*measured, *(group for group, total in totals.items() if total.late)]):
+        listing, total = listings.get(group, GroupListing(group)), totals[group]
+        subject = group_subject(group, is_queue=total.jobs is not None)
+        if partitions := measured.get(group):
+            seconds, observation = max(late.seconds for late in partitions), _observation(partitions)
+            advice = _advice(facts, [late.position for late in partitions], has_members=listing.members > 0)
+        elif total.jobs is not None:
+            seconds, advice = total.wait_seconds, "start more workers"
+            observation = f"a job has waited {_minutes(seconds)} for a worker"
+        elif listing.partitions and group not in judged:  # a group without offsets may never commit
+            seconds, advice = total.age.known, "check members and partitions with flyq admin groups describe"
+            observation = f"{_minutes(seconds)} behind"
+        else:
+            continue
+        # Whole minutes keep the order stable. A group that stopped long ago is far behind.
+        minutes = seconds // 60
+        rank = group_priority(
+            has_members=listing.members > 0, is_queue=subject.kind == "queue", lag=minutes, idle=minutes
+        )
+        ranked.append((rank, Finding(codes.CONSUMER_LAG, subject, observation, advice)))
+    return (finding for _, finding in sorted(ranked, key=lambda it: (it[0], it[1].what)))
 
-    def priority(group: bytes) -> Priority:
-        seconds = max(late.seconds for late in lagging[group])  # a group that stopped long ago is far behind
-        return group_priority(has_members=group in running, is_queue=False, lag=seconds, idle=seconds)
 
-    ranked = sorted(lagging, key=priority)
-    by_advice: dict[str, list[str]] = {}
-    for group in ranked:
-        advice = _advice(facts, [late.position for late in lagging[group]], has_members=group in running)
-        by_advice.setdefault(advice, []).append(_text(group))
-    if ranked:
-        steps = [f"For {abbreviate(names)}: {text}" for text, names in by_advice.items()]
-        advice = ". ".join(steps if len(steps) > 1 else by_advice)
-        observation = abbreviate([_observation(lagging[group]) for group in ranked])
-        yield Finding(WARNING, codes.CONSUMER_LAG, counted(len(ranked), "group"), observation, advice)
+def _minutes(seconds: float) -> str:
+    """A record's timestamp can understate its wait, which is at least the threshold."""
+    return f"more than {int(max(seconds, GROUP_LATE_SECONDS) // 60)} minutes"
 
 
-def _late_partitions(facts: Facts) -> Iterator[_Late]:
+def _late_partitions(facts: Facts) -> dict[bytes, list[_Late]]:
     committing = {listing.group for listing in facts.groups if listing.partitions}
-    reported = facts.reported_lags()
     waits = {(it.group, it.topic, it.partition): it.wait_seconds for it in facts.group_partitions}
+    found: dict[bytes, list[_Late]] = {}
     for position in facts.lagging:
         if position.committed < 0 and position.group not in committing:
             continue  # see `unread_records.without_commit`
         if position.jobs is not None or position.seconds is None:
             continue
         seconds = max(position.seconds, waits.get((position.group, position.topic, position.partition), 0))
-        if reported[position.group].is_late_in(position.topic, seconds):
-            yield _Late(position, seconds, position.seconds)
+        if facts.reported_lags[position.group].is_late_in(position.topic, seconds):
+            found.setdefault(position.group, []).append(_Late(position, seconds))
+    return found
 
 
 def _observation(partitions: Sequence[_Late]) -> str:
-    position, seconds, _ = max(partitions, key=lambda late: late.seconds)
-    location = f"{position.topic}-{position.partition} ({position.lag:,} records)"
-    return f"{_text(position.group)} is {short_seconds(seconds)} behind in {location}"
+    position, seconds = max(partitions, key=lambda late: late.seconds)
+    text = f"{short_seconds(seconds)} behind in {position.topic}-{position.partition} ({position.lag:,} records)"
+    return text if is_lagging(position.seconds or 0) else f"{text}, at a record that is dated after its arrival"
 
 
 def _advice(facts: Facts, late: Sequence[PartitionLag], *, has_members: bool) -> str:
@@ -95,23 +107,45 @@ def _advice(facts: Facts, late: Sequence[PartitionLag], *, has_members: bool) ->
     return _ONE_READER if None not in owners and len(owners) == len(late) else _BUSY_MEMBERS
 
 
-def reported_by_leaders(facts: Facts) -> Iterator[Finding]:
-    """Report the groups that are far behind in records that this client may not read. Their leaders know the age."""
-    reported = facts.reported_lags()
-    unmeasured = {it.group for it in facts.lagging if it.jobs is None and it.topic in facts.unreadable_topics}
-    unmeasured -= {late.position.group for late in _late_partitions(facts) if is_lagging(late.age_seconds)}
-    committing = {listing.group for listing in facts.groups if listing.partitions}
-    observations = [
-        f"{_text(group)} is {short_seconds(total.age.known)} behind"
-        for group in sorted(unmeasured & committing)
-        if (total := reported[group]).late and is_lagging(total.age.known)
-    ]
-    if observations:
-        advice = "check members and partitions with flyq admin groups describe"
+def unmeasured(facts: Facts) -> Iterator[Finding]:
+    """Report the groups that `lag` could not check. That is a problem only if one of them has members."""
+    unmeasured = set(facts.unmeasured_groups)
+    running = [listing.group for listing in facts.groups if listing.members and listing.group in unmeasured]
+    if unmeasured:
+        names = [*map(group_text, running), *map(group_text, sorted(unmeasured.difference(running)))]
+        subject = f"{len(names)} group{'s' if len(names) > 1 else ''}"
+        observation = f"lag was not checked, because there are too many groups or offsets: {abbreviate(names)}"
+        advice = "see flyq admin groups describe, and delete unused groups"
+        yield Finding(codes.CONSUMER_LAG, subject, observation, advice, WARNING if running else INFO)
+
+
+def coordinators(facts: Facts) -> Iterator[Finding]:
+    """Check that each group has a live coordinator."""
+    if facts.cluster is None or "groups" in facts.failed_checks:
+        return
+    live = {broker.broker_id for broker in facts.cluster.brokers if not broker.fenced}
+    without_coordinator = [group_text(group.group) for group in facts.groups if group.coordinator not in live]
+    if without_coordinator:
+        advice = "a coordinator should be elected within seconds; if not, check the raft and broker findings"
         yield Finding(
-            WARNING, codes.CONSUMER_LAG, counted(len(observations), "group"), abbreviate(observations), advice
+            codes.COORDINATOR,
+            f"{len(without_coordinator)} groups",
+            f"{abbreviate(without_coordinator)}: no coordinator",
+            advice,
         )
+    elif facts.groups:
+        yield passed(codes.COORDINATOR, "groups", f"{len(facts.groups)} have a coordinator")
 
 
-def _text(group: bytes) -> str:
-    return group.decode("utf-8", "backslashreplace")
+def waiting_clients(facts: Facts) -> Iterator[Finding]:
+    """Report the groups whose change of protocol has begun but not ended."""
+    for group, clients in facts.waiting_clients:
+        advice = "finish the deploy by stopping the old members, or stop the waiting clients"
+        yield Finding(codes.GROUP_WAITING, group_subject(group), waiting_text(clients), advice)
+
+
+def waiting_text(waiting: WaitingClients) -> str:
+    subject = "1 client is" if waiting.count == 1 else f"{waiting.count} clients are"
+    names = ", ".join(f"{client_id!r} at {host}" for client_id, host in waiting.clients)
+    more = f" and {unlisted} more" if (unlisted := waiting.count - len(waiting.clients)) else ""
+    return f"{subject} waiting until the members that use the other protocol have left: {names}{more}"

@@ -1,12 +1,13 @@
-"""The `flyq doctor` check for producers that hash a topic's keys differently. It does no I/O."""
+"""The check for producers that hash a topic's keys differently."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.cli.doctor.collector import Facts
 from flyq.health import codes
-from flyq.health.finding import INFO, WARNING, Finding
+from flyq.health.codes import INFO, WARNING
+from flyq.health.facts import Facts
+from flyq.health.finding import Finding
 from flyq.model.reports.limits import abbreviate
 from flyq.records.partitioner import DEFAULT_PARTITIONER, KAFKA_CRC32, KAFKA_FNV1A, KAFKA_FNV1A_REFERENCE, KAFKA_MURMUR2
 
@@ -44,8 +45,8 @@ def mixed_hashes(facts: Facts) -> Iterator[Finding]:
         if keys.may_be_chance:
             advice = f"so few keys can match by chance; only if producers do use these hashes: {advice}"
         severity = WARNING if fixes and not keys.may_be_chance else INFO
-        yield Finding(severity, codes.MIXED_KEY_HASHES, f"topic {keys.topic}", observation, advice)
+        yield Finding(codes.MIXED_KEY_HASHES, f"topic {keys.topic}", observation, advice, severity)
     if unread := facts.keys.unread:
         observation = f"the keys of {abbreviate(list(unread))} were not checked: {next(iter(unread.values()))}"
         advice = "check that all producers of a topic hash keys in the same way"
-        yield Finding(INFO, codes.MIXED_KEY_HASHES, "topics", observation, advice)
+        yield Finding(codes.MIXED_KEY_HASHES, "topics", observation, advice, INFO)

@@ -1,13 +1,13 @@
-"""The checks of `flyq doctor` for whether the cluster survives the loss of a rack or host. They do no I/O."""
+"""The checks for whether the cluster survives the loss of a rack or host."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from flyq.cli.doctor.collector import Facts
-from flyq.cli.doctor.survival import layout_of
-from flyq.health.codes import RACK_PLACEMENT
-from flyq.health.finding import INFO, OK, WARNING, Finding
+from flyq.health.checks.broker_loss import layout_of
+from flyq.health.codes import INFO, RACK_PLACEMENT, WARNING
+from flyq.health.facts import Facts
+from flyq.health.finding import Finding, passed
 from flyq.health.hosts import RACK_PER_HOST, hosts_as_racks, registered_hosts
 from flyq.model.reports.limits import abbreviate
 from flyq.model.reports.survival import USUAL_REPLICATION_FACTOR, Layout
@@ -23,15 +23,15 @@ def placement(facts: Facts) -> Iterator[Finding]:
     racks = {broker.broker_id: broker.rack for broker in brokers if broker.rack}
     if not racks and len(brokers) > USUAL_REPLICATION_FACTOR:
         observation = "no broker has a rack, so all replicas of a partition may be in one zone"
-        yield Finding(INFO, RACK_PLACEMENT, "racks", observation, _SET_RACK)
+        yield Finding(RACK_PLACEMENT, "racks", observation, _SET_RACK, INFO)
     elif racks and (missing := [str(broker.broker_id) for broker in brokers if not broker.rack]):
         observation = "no rack is set, unlike on the other brokers"
-        yield Finding(WARNING, RACK_PLACEMENT, f"broker {abbreviate(missing)}", observation, _SET_RACK)
+        yield Finding(RACK_PLACEMENT, f"broker {abbreviate(missing)}", observation, _SET_RACK)
     if (count := len(set(racks.values()))) > 1:
         found = list(_losses(WARNING, "rack", layout_of(facts), racks, _advice("rack", racks, _REBALANCE)))
         yield from found
         if not found and len(racks) == len(brokers) and facts.has_all_topics:
-            yield Finding(OK, RACK_PLACEMENT, "racks", f"voters and replicas are spread over {count} racks")
+            yield passed(RACK_PLACEMENT, "racks", f"voters and replicas are spread over {count} racks")
     hosts = registered_hosts(brokers)
     if shared := hosts_as_racks(racks, hosts):
         advice = _advice("host", hosts, f"{RACK_PER_HOST}, and {_REBALANCE}")
@@ -52,7 +52,7 @@ def _losses(severity: str, kind: str, layout: Layout, groups: Mapping[int, str],
             share = f"{len(layout.voters & brokers)} of the {len(layout.voters)} voters"
             observation = f"holds {share}: losing it would stop the whole cluster"
             fix = f"choose voters {_PREPOSITIONS[kind]} three {kind}s with flyq admin raft voters set"
-            yield Finding(severity, RACK_PLACEMENT, subject, observation, fix)
+            yield Finding(RACK_PLACEMENT, subject, observation, fix, severity)
         if names := [partition.name for partition in impact.partitions]:
             observation = f"losing it would stop acks=all writes to {abbreviate(names)}"
-            yield Finding(severity, RACK_PLACEMENT, subject, observation, advice)
+            yield Finding(RACK_PLACEMENT, subject, observation, advice, severity)

@@ -114,11 +114,11 @@ def is_election(name: str) -> bool:
     return name.startswith((SCHEDULES_PREFIX, OUTBOX_PREFIX))
 
 
-def stopped_notice(group: str) -> tuple[str, str, str]:
-    """Return the subject, observation and advice for a group that has stopped, although it shows no lag."""
+def stopped_notice(group: str) -> tuple[str, str]:
+    """Return the observation and advice for a group that has stopped, although it shows no lag."""
     if group.startswith(SCHEDULES_PREFIX):
         observation = f"no worker sends the periodic jobs of {group.removeprefix(SCHEDULES_PREFIX)}"
-        return f"topic {group}", observation, "start a worker; if no schedule is left, delete this topic"
+        return observation, "start a worker; if no schedule is left, delete this topic"
     if group.startswith(OUTBOX_PREFIX):
-        return f"topic {group}", "no relay of this outbox is running", "start a relay; see flyq outbox status"
-    return f"group {group}", "has stopped without committing anything", "start its consumers if they should run"
+        return "no relay of this outbox is running", "start a relay; see flyq outbox status"
+    return "has stopped without committing anything", "start its consumers if they should run"

@@ -90,6 +90,12 @@ def on_cluster(operation: Operation, *, configs_flag: str = "") -> Permission:
     return Permission(lambda _: need, configs_flag=configs_flag)
 
 
+def on_history() -> Permission:
+    """Samples and events concern the whole cluster. The handler filters the reports on groups and dead letters."""
+    need = ((Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER),)
+    return Permission(lambda message: need if message.samples or message.events else ())
+
+
 def on_group(operation: Operation) -> Permission:
     return Permission(lambda message: [(operation, ResourceKind.GROUP, resource_name(message.group))])
 

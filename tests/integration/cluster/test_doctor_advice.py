@@ -10,7 +10,8 @@ import pytest
 from flyq.cli.doctor.collector import collect
 from flyq.health.checks.broker_loss import each_broker
 from flyq.health.checks.settings import differences
-from flyq.health.finding import INFO, OK, Finding
+from flyq.health.codes import INFO, OK
+from flyq.health.finding import Finding
 from flyq.program.runtime import make_target
 from tests.support.clusters.cluster import ProcessCluster
 from tests.support.clusters.operations import round_trip

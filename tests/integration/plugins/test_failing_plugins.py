@@ -17,8 +17,8 @@ from flyq.app.broker import Broker
 from flyq.app.config import load_config
 from flyq.broker.monitoring import plugins as monitor
 from flyq.broker.monitoring.health import not_healthy, not_ready
-from flyq.cli.doctor.collector import BrokerFacts, Facts
 from flyq.cli.doctor.command import findings
+from flyq.health.facts import BrokerFacts, Facts
 from flyq.model.ids import PartitionId
 from flyq.replica.maintenance import compactor
 from tests.support.commands import ROOT

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.cli.doctor.probes import Probe
+from flyq.health.facts import Probe
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.version import __version__

@@ -7,11 +7,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-
 from flyq.gateway.rest.clocks import ClockFindings, blame_clocks
+
 from flyq.gateway.rest.cluster import RestCluster
 from flyq.gateway.rest.groups import group_path
-from flyq.health.checks.clocks import ClockSkew, clock_skews
+from flyq.health.checks.clocks import clock_skews
+from flyq.health.facts import ClockSkew
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h

@@ -3,8 +3,9 @@
 import pytest
 
 from flyq.health import codes
+from flyq.health.slow_brokers import slow_broker_notices
 from flyq.model.messages.cluster import BrokerDescription, EndpointInfo, FollowerInfo, PartitionDescription
-from flyq.model.slow_broker import AUTOMATIC, CANCELLED, INEFFECTIVE, OPERATOR, needs_demoted, slow_broker_notices
+from flyq.model.slow_broker import AUTOMATIC, CANCELLED, INEFFECTIVE, OPERATOR, needs_demoted
 
 
 def broker(broker_id=3, peer_host=None, **fields):

@@ -12,11 +12,12 @@ import msgspec
 
 from flyq.cli.admin.schemas.source import from_file, from_model
 from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, with_admin
-from flyq.cli.common.output import JSON, Column, emit, emit_json, note, number_list
+from flyq.cli.common.output import JSON, Column, emit, emit_json, note
 from flyq.cli.common.results import Results
 from flyq.client.schemas.subjects import Subjects
 from flyq.model.errors import NotRegistered, RegistryRefused, UsageError
 from flyq.model.names import terminal_text
+from flyq.model.units import number_list
 from flyq.program.exit_codes import EXIT_CODES, FAILED, OK
 from flyq.schema.definition import Definition, Reference, SchemaType
 from flyq.schema.typed_settings import TYPES, parse_level, parse_type

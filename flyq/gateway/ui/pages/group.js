@@ -1,7 +1,7 @@
 // A consumer group's offsets, lag and members.
 import { h, pageUrl, setChildren } from "../dom.js";
 import { count, duration, formatTime, plural } from "../format.js";
-import { Notices, Reasons } from "../health.js";
+import { isAboutGroup, Notices, Reasons } from "../health.js";
 import { JobList } from "../jobs.js";
 import { groupState, JOB_COLUMNS, lagSeconds, RETENTION_COLUMN, stateOf } from "../lag.js";
 import { message } from "../markdown.js";
@@ -150,7 +150,7 @@ export default function group(page) {
       }, 2);
     }
     setChildren(page.title, response.group);
-    subject = `group ${response.group}`;
+    subject = response.group;
     showProblems();
     setChildren(
       summary,
@@ -185,7 +185,7 @@ export default function group(page) {
     timeLag.set(timeLagPoints, page.isStale);
   }
   function showProblems() {
-    const own = (found = []) => found.filter((reason) => reason.what === subject);
+    const own = (found = []) => found.filter((reason) => isAboutGroup(reason) && reason.subject.name === subject);
     reasons.set({ reasons: own(health?.reasons) });
     notices.set(own(health?.notices));
   }

@@ -9,7 +9,8 @@ from random import Random
 import pytest
 from rich.console import Console
 
-from flyq.cli.common.output import Column, emit, format_cell, make_table, note, number_list
+from flyq.cli.common.output import Column, emit, format_cell, make_table, note
+from flyq.model.units import number_list
 
 COLUMNS = (
     Column("NAME", "name"),

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from flyq.cli.doctor.collector import Facts
 from flyq.health.checks.broker_loss import each_broker
-from flyq.health.finding import INFO, OK, WARNING, Finding
+from flyq.health.codes import INFO, OK, WARNING
+from flyq.health.facts import Facts
+from flyq.health.finding import Finding
 from flyq.model.messages import cluster as c
 from flyq.model.messages.core import ConfigValue, PartitionInfo, TopicDescription
 

@@ -12,16 +12,15 @@ import pytest
 from click.testing import CliRunner
 
 from flyq.cli.doctor import bundle, command
-from flyq.cli.doctor.collector import BrokerFacts, Facts
 from flyq.cli.doctor.command import findings
-from flyq.cli.doctor.probes import Probe
 from flyq.health import codes
 from flyq.health.checks import addresses
 from flyq.health.checks import brokers as doctor_brokers
 from flyq.health.checks import cluster as doctor_cluster
 from flyq.health.checks.groups import group_lag
-from flyq.health.codes import CODES
-from flyq.health.finding import ERROR, INFO, OK, WARNING, Finding, by_severity
+from flyq.health.codes import CODES, ERROR, INFO, OK, WARNING
+from flyq.health.facts import BrokerFacts, Facts, Probe
+from flyq.health.finding import Finding, by_severity
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m

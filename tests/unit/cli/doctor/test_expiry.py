@@ -5,9 +5,10 @@ import asyncio
 import pytest
 
 import flyq
-from flyq.cli.doctor.collector import Facts, _describe_broker
+from flyq.cli.doctor.collector import _describe_broker
 from flyq.health.checks.brokers import DAY_MS
 from flyq.health.checks.expiry import RECENT_MS, expired_on_arrival, own_credential
+from flyq.health.facts import Facts
 
 
 async def test_expired_records_are_reported_until_they_stop(flyq_broker) -> None:

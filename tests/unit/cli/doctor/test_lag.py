@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from flyq.cli.doctor.collector import Facts, _record_readers
+from flyq.cli.doctor.collector import _record_readers
 from flyq.cli.doctor.command import findings
 from flyq.health.checks.groups import group_lag, reported_by_leaders
+from flyq.health.facts import Facts
 from flyq.model.messages.history import GroupPartitionReport, GroupTrend, JobCounts
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reports.lag_rows import PartitionLag

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from flyq.cli.doctor.oauth import sections
 
 from flyq.broker.monitoring.describe_broker import oauth_info
-from flyq.cli.doctor.collector import BrokerFacts, Facts
-from flyq.cli.doctor.oauth import sections
+from flyq.health.facts import BrokerFacts, Facts
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.security.authn.oauth import Provider
 from flyq.security.authn.principal_rules import parse_claim_rule

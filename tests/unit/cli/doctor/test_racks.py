@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.cli.doctor.collector import Facts
 from flyq.health.checks.racks import placement
+from flyq.health.facts import Facts
 from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse, EndpointInfo
 from flyq.model.messages.core import ConfigValue, PartitionInfo, TopicDescription
 

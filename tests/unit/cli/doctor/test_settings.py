@@ -12,8 +12,9 @@ from flyq.app.config_comparison import compared_settings
 from flyq.broker.monitoring.compared_settings import digest, settings_in_effect
 from flyq.broker.settings import BrokerSettings
 from flyq.cli.doctor import command
-from flyq.cli.doctor.collector import BrokerFacts, Facts
-from flyq.health.finding import INFO, Finding
+from flyq.health.codes import INFO
+from flyq.health.facts import BrokerFacts, Facts
+from flyq.health.finding import Finding
 from flyq.model.limits import OFFSETS_RETENTION_MS
 from flyq.model.messages.broker import SettingInfo
 from tests.support.cli.doctor import about

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from flyq.health.checks.cluster import partitions
 
 from flyq.broker.monitoring.describe_broker import latency
 from flyq.broker.monitoring.recent_metrics import RecentHistogram
-from flyq.cli.doctor.collector import BrokerFacts, Facts
 from flyq.health.checks.brokers import brokers
-from flyq.health.checks.cluster import partitions
+from flyq.health.facts import BrokerFacts, Facts
 from flyq.model.messages.broker import LatencyInfo, NoticeInfo
 from flyq.model.messages.cluster import EndpointInfo, FollowerInfo, PartitionDescription, Problem
 from flyq.model.slow_broker import OPERATOR

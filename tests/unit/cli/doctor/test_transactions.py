@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from flyq.cli.doctor import collector as collection
-from flyq.cli.doctor.collector import Facts
 from flyq.health.checks.transactions import id_limit, unfinished
+from flyq.health.facts import Facts
 from flyq.model.messages.cluster import DescribeClusterResponse
 from flyq.model.messages.transaction import TransactionInfo
 

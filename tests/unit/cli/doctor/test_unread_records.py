@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from flyq.cli.doctor.collector import Facts
 from flyq.health.checks import unread_records
 from flyq.health.checks.groups import group_lag
-from flyq.health.finding import ERROR, INFO, WARNING
+from flyq.health.codes import ERROR, INFO, WARNING
+from flyq.health.facts import Facts
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reports.lag_rows import PartitionLag

@@ -10,10 +10,10 @@ from flyq.broker.monitoring.groups.lag import GroupLag
 from flyq.broker.monitoring.groups.metrics import GroupMetrics
 from flyq.broker.monitoring.history import TREND_MS, History
 from flyq.broker.monitoring.recent_events import RecentEvents
-from flyq.cli.doctor.collector import Facts
 from flyq.health.checks import cluster, unread_records
 from flyq.health.checks.groups import group_lag
-from flyq.health.finding import INFO, WARNING
+from flyq.health.codes import INFO, WARNING
+from flyq.health.facts import Facts
 from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.persistent_map import PersistentMap
