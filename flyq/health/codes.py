@@ -7,6 +7,7 @@ from typing import NamedTuple
 OK, INFO, WARNING, ERROR = "ok", "info", "warning", "error"
 SEVERITIES = (ERROR, WARNING, INFO, OK)
 """Most severe first. Only errors and warnings count as problems."""
+SEE_RUNBOOK = "see the runbook"
 
 
 class Code(NamedTuple):
@@ -24,7 +25,7 @@ class Code(NamedTuple):
 CODES: dict[str, Code] = {}
 
 
-def _add(code: str, severity: str, advice: str = "see the runbook", *, only_noted: bool = False) -> str:
+def _add(code: str, severity: str, advice: str = SEE_RUNBOOK, *, only_noted: bool = False) -> str:
     CODES[code] = Code(severity, advice, only_noted)
     return code
 

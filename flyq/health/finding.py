@@ -83,6 +83,7 @@ class Finding(msgspec.Struct):
             "reason": self.seen,
             "runbook": codes.runbook(self.code),
             "severity": self.severity,
+            "advice": "" if self.advice == codes.SEE_RUNBOOK else self.advice,
             "subject": {"kind": self.kind, "name": self.subject.name} if isinstance(self.subject, Subject) else None,
         }
 

@@ -20,12 +20,12 @@ TEXT = (ROOT / "docs" / "runbook.md").read_text()
 ENTRIES = re.findall(r"^### (.+)$", TEXT, re.MULTILINE)
 OF_ALERTS = re.findall(r"^### (.+)$", TEXT.partition("\n## Alerts\n")[2], re.MULTILINE)
 ALERTS = (ROOT / "deploy" / "prometheus" / "alerts.yml").read_text()
-CONSTANTS = {name: value for name, value in vars(reasons).items() if name.isupper() and isinstance(value, str)}
+CONSTANTS = {name: value for name, value in vars(codes).items() if isinstance(value, str) and value in CODES}
 
 
 def test_an_entry_for_each_code() -> None:
     assert len(ENTRIES) == len(set(ENTRIES))
-    assert set(ENTRIES) - set(OF_ALERTS) == CODES == set(CONSTANTS.values())
+    assert set(ENTRIES) - set(OF_ALERTS) == CODES.keys() == set(CONSTANTS.values())
 
 
 def test_alerts_name_their_entries() -> None:
@@ -40,12 +40,37 @@ def test_entries_have_content(code: str) -> None:
     assert len(entry.split()) > 15, f"{code} says nothing"
 
 
+_ALERT_SEVERITIES = {"critical": codes.ERROR, "warning": codes.WARNING, "info": codes.INFO}
+_OTHER_SEVERITY = {
+    "FlyqTargetDown": "Only the scrape may have failed.",
+    "FlyqBrokersMissing": "A cluster tolerates it. The partitions that suffer have critical alerts.",
+    "FlyqMetadataLeaderChanges": "There is a controller, which only changes often.",
+    "FlyqConnectionsNearLimit": "A client must not make the cluster unhealthy, but an operator has to act.",
+    "FlyqDiskLow": "The disk is not full yet, and doctor gives that a warning too.",
+    "FlyqOAuthKeysStale": "The broker still has keys.",
+    "FlyqGroupWithoutCommits": "The check gives this case the severity info too.",
+    "FlyqDeadLettersRemoved": "The check gives an error too, once retention can remove them.",
+    "FlyqJobsRemoved": "The check gives an error too, once retention can remove them.",
+    "FlyqRecordsExpiring": "A group that is intended to skip records must not fail doctor.",
+}
+"""The alerts whose severity is not their code's, with the reason."""
+
+
+def test_an_alert_has_the_severity_of_its_code() -> None:
+    differing = set()
+    for rule in ALERTS.split("- alert: ")[1:]:
+        severity, code = re.search(r"severity: (\w+)", rule)[1], re.search(r"runbook\.md#(.+)", rule)[1]
+        if code in CODES and CODES[code].severity != _ALERT_SEVERITIES[severity]:
+            differing.add(rule.split()[0])
+    assert differing == _OTHER_SEVERITY.keys()
+
+
 def used_names() -> set[str]:
-    """Constants of `reasons` that the program reads."""
+    """Constants of `codes` that the program reads."""
     found: set[str] = set()
     for path in (ROOT / "flyq").rglob("*.py"):
         text = path.read_text()
-        if path.name == "reasons.py" or "reasons" not in text:
+        if path.name == "codes.py" or "codes" not in text:
             continue
         tree = ast.parse(text)
         attributes = {node.attr for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
@@ -57,8 +82,8 @@ def used_names() -> set[str]:
         }
         imports_it = any(
             isinstance(node, ast.ImportFrom)
-            and node.module == "flyq.model"
-            and any(a.name == "reasons" for a in node.names)
+            and node.module == "flyq.health"
+            and any(a.name == "codes" for a in node.names)
             for node in ast.walk(tree)
         )
         found |= imported | (attributes if imports_it else set())
@@ -72,10 +97,10 @@ def test_every_code_is_used() -> None:
 def test_every_used_code_is_in_the_table() -> None:
     """Kinds of partitions' problems, and findings, are made of the table's constants: no literal stands in for one."""
     literal = re.compile(r"\b(?:Finding|Reason|ReasonInfo|Problem)\(\s*(?:[A-Z]+,\s*)?f?\"[a-z-]+\"")
-    for path in (*(ROOT / "flyq" / "broker").rglob("*.py"), *(ROOT / "flyq" / "cli").glob("*.py")):
+    for path in (*(ROOT / "flyq" / "broker").rglob("*.py"), *(ROOT / "flyq" / "health").rglob("*.py")):
         assert not literal.search(path.read_text()), path
     kinds = {value for name, value in vars(partition_health).items() if name.isupper() and isinstance(value, str)}
-    assert kinds <= CODES
+    assert kinds <= CODES.keys()
 
 
 def test_the_protocol_names_the_kinds() -> None:

@@ -242,8 +242,8 @@ async def link_fault(impair, context, step, *, pair):
         node, rng = await choose_broker(context, step, probe), step.random()
         rng.random()  # The first number chose the broker.
         chosen = links.choose(context, node, rng, pair=pair)
-        async with impair(context, chosen) as codes:
-            shown_by = partial(chosen.is_shown_by, codes=codes)
+        async with impair(context, chosen) as expected:
+            shown_by = partial(chosen.is_shown_by, codes=expected)
             await _check_service(context, step, probe, node, quiet=False, shown_by=shown_by)
         await context.wait_until_healthy()
         await reports.expect_cleared(context, step, node)

@@ -39,7 +39,7 @@ class RestClients:
         if denial := next((error for error in errors.values() if isinstance(error, NotAuthorized)), None):
             raise denial
         rows = [
-            finding.reason() | {"advice": finding.advice, "client": client and message_to_dict(client)}
+            finding.reason() | {"client": client and message_to_dict(client)}
             for finding, client in client_notices(results)
         ]
         return json_response({"notices": rows, "unchecked_brokers": sorted(errors)})

@@ -9,6 +9,7 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import error_body, json_response, left_out_fields, message_to_dict
+from flyq.health.checks.brokers import reported_severity
 from flyq.model.dead_letters import merge_waiting
 from flyq.model.errors import FlyqError
 from flyq.model.messages import broker as b
@@ -66,7 +67,7 @@ class RestCluster:
         rows = [
             {
                 **message_to_dict(broker),
-                "about": _response_or_error(responses[broker.broker_id]),
+                "about": _with_severities(responses[broker.broker_id]),
                 "raft": _response_or_error(nodes[broker.broker_id]),
             }
             for broker in cluster.brokers
@@ -118,6 +119,13 @@ def _unavailable_brokers(histories: _Histories) -> dict[str, Any]:
 
 def _waiting_letters(histories: _Histories) -> list[h.WaitingDeadLetters]:
     return merge_waiting(row for response in _available(histories).values() for row in response.dead_letters)
+
+
+def _with_severities(response: b.DescribeBrokerResponse | FlyqError) -> dict[str, Any]:
+    document = _response_or_error(response)
+    for reason in (*document.get("reasons", ()), *document.get("notices", ())):
+        reason["severity"] = reported_severity(reason["code"], advisory=reason.get("advisory", False))
+    return document
 
 
 def _response_or_error(response: b.DescribeBrokerResponse | c.DescribeRaftResponse | FlyqError) -> dict[str, Any]:

@@ -9,13 +9,15 @@ const MAX_NAMED_GROUPS = 10;
 
 let runbook = null;
 
-async function advice(code, node) {
+/** Show the advice for this finding, if it has any, and then the runbook's entry for its code. */
+async function showAdvice({ code, advice }, node) {
   runbook ??= await get("runbook.json").catch(() => null);
   // If it could not be loaded, the next click tries again.
   const entry = runbook?.[code] ?? ["See [the runbook](runbook.md)."];
   const render = (text) => inline(text, "runbook.md");
   const list = (items) => h("ul", {}, items.map((item) => h("li", {}, render(item))));
-  setChildren(node, entry.map((part) => (Array.isArray(part) ? list(part) : h("p", {}, render(part)))));
+  const parts = entry.map((part) => (Array.isArray(part) ? list(part) : h("p", {}, render(part))));
+  setChildren(node, advice && h("p", {}, "Next: ", message(advice), "."), parts);
 }
 
 export const isAboutGroup = ({ subject }) => subject?.kind === "group" || subject?.kind === "queue";
@@ -84,6 +86,7 @@ export class Reasons {
 
   line(key, reason, label, href, text) {
     const entry = this.entries.get(key) ?? this.createEntry(reason);
+    entry.reason = reason;
     this.entries.set(key, entry);
     setChildren(entry.what, state(this.colour(reason), href && !this.isExpanded ? h("a", { href }, label) : label));
     setChildren(entry.why, text);
@@ -103,12 +106,13 @@ export class Reasons {
         click: () => {
           advicePanel.hidden = !advicePanel.hidden;
           adviceButton.setAttribute("aria-expanded", String(!advicePanel.hidden));
-          if (!advicePanel.hidden) advice(reason.code, advicePanel);
+          if (!advicePanel.hidden) showAdvice(entry.reason, advicePanel);
         },
       },
     }, "What to do");
+    const entry = { reason, what, why, line: h("li", {}, what, why, adviceButton, advicePanel) };
     if (this.isExpanded) adviceButton.click();
-    return { what, why, line: h("li", {}, what, why, adviceButton, advicePanel) };
+    return entry;
   }
 }
 

@@ -141,7 +141,13 @@ def notices(facts: Facts) -> Iterator[Finding]:
     """Report what brokers notice without failing their health probes."""
     for broker_id, about in facts.broker_descriptions().items():
         for notice in about.notices:
-            yield Finding(notice.code, broker_subject(broker_id), notice.text, severity=INFO if notice.advisory else "")
+            severity = reported_severity(notice.code, advisory=notice.advisory)
+            yield Finding(notice.code, broker_subject(broker_id), notice.text, severity=severity)
+
+
+def reported_severity(code: str, *, advisory: bool) -> str:
+    """Return the severity of a problem or notice that a broker reports about itself."""
+    return INFO if advisory else codes.describe(code).severity
 
 
 def slowness(facts: Facts) -> Iterator[Finding]:

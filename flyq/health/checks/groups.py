@@ -53,10 +53,10 @@ def lag(facts: Facts) -> Iterator[Finding]:
             advice = _advice(facts, [late.position for late in partitions], has_members=listing.members > 0)
         elif total.jobs is not None:
             seconds, advice = total.wait_seconds, "start more workers"
-            observation = f"a job has waited {_minutes(seconds)} for a worker"
+            observation = f"a job has waited {short_seconds(seconds)} for a worker"
         elif listing.partitions and group not in judged:  # a group without offsets may never commit
             seconds, advice = total.age.known, "check members and partitions with flyq admin groups describe"
-            observation = f"{_minutes(seconds)} behind"
+            observation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
         else:
             continue
         # Whole minutes keep the order stable. A group that stopped long ago is far behind.
@@ -66,11 +66,6 @@ def lag(facts: Facts) -> Iterator[Finding]:
         )
         ranked.append((rank, Finding(codes.CONSUMER_LAG, subject, observation, advice)))
     return (finding for _, finding in sorted(ranked, key=lambda it: (it[0], it[1].what)))
-
-
-def _minutes(seconds: float) -> str:
-    """A record's timestamp can understate its wait, which is at least the threshold."""
-    return f"more than {int(max(seconds, GROUP_LATE_SECONDS) // 60)} minutes"
 
 
 def _late_partitions(facts: Facts) -> dict[bytes, list[_Late]]:

@@ -27,9 +27,7 @@ async def observed(cluster: ProcessCluster) -> list[str]:
     facts = await collect(make_target(str(cluster.directory / "client.toml"), None, None), metrics=False)
     found = list(differences(facts))
     notices = (await document(cluster.nodes[1], "/v1/cluster/health?lag=1")).get("notices", [])
-    if [it["reason"] for it in notices if it["code"] == "settings-differ"] != [
-        f"{it.seen}; {it.advice}" for it in found
-    ]:
+    if [it for it in notices if it["code"] == "settings-differ"] != [it.reason() for it in found]:
         return ["the dashboard disagrees"]
     return [part for finding in found for part in finding.seen.split("; ")]
 

@@ -17,10 +17,10 @@ from flyq.app.broker import Broker
 from flyq.app.config import load_config
 from flyq.broker.monitoring import plugins as monitor
 from flyq.broker.monitoring.health import not_healthy, not_ready
-from flyq.cli.doctor.command import findings
 from flyq.health.facts import BrokerFacts, Facts
 from flyq.model.ids import PartitionId
 from flyq.replica.maintenance import compactor
+from tests.support.cli.doctor import findings
 from tests.support.commands import ROOT
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.waiting import until

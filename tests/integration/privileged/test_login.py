@@ -17,7 +17,7 @@ SUPPORT = [
     Acl("User:support", Operation.READ, ResourceKind.TOPIC, "shop.", prefix=True),
     Acl("User:support", Operation.DESCRIBE, ResourceKind.GROUP, "shop-", prefix=True),
 ]
-# Without permission to read, the age of a group's next record is unknown.
+# The leaders judge a group's lag, so this user needs no permission to read.
 VIEWER = [Acl("User:viewer", Operation.DESCRIBE, kind, "*") for kind in (ResourceKind.TOPIC, ResourceKind.GROUP)]
 NO_CLUSTER = "because you may not describe the cluster"
 SUPPORT_PAGES = {
@@ -84,10 +84,7 @@ async def check_monitor(browser, home, login, tmp_path):
 async def check_viewer(browser, login):
     await log_in(browser, "viewer", login.password)
     await shows(browser, "salaries")
-    assert (
-        await browser.evaluate("document.querySelector('h1').innerText") == "No problems found, but some lag is unknown"
-    )
-    assert await browser.evaluate("document.querySelector('tbody tr').cells[5].innerText") == "unknown"
+    await shows(browser, "2 problems need attention", "h1")
     await browser.evaluate("document.querySelector('.session button').click()")
 
 

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from flyq.cli.admin.cluster import broker_reasons
-from flyq.cli.doctor import oauth
+from flyq.cli.admin import health
 from flyq.cli.doctor.collector import collect
+from flyq.health.checks.settings import oauth_sections
+from flyq.health.report import CLUSTER, report
 from flyq.program.runtime import make_target
 from tests.support.security.issuer import AUDIENCE, Issuer
 
@@ -52,7 +53,8 @@ async def test_a_broker_starts_during_an_outage_and_is_unhealthy_until_it_has_ke
         assert (await secure.http("/readyz"))[0] == 200
         assert (await request_with(secure, issuer.mint("shop")))[0] == 503
         async with secure.connect() as client:
-            assert "oauth.sso has no keys" in dict((await broker_reasons(client))[1])["oauth-keys"]
+            problems = report(await health.collect(client), CLUSTER).problems
+        assert "oauth.sso has no keys" in {it.code: it.seen for it in problems}["oauth-keys"]
         assert b"flyq_oauth_keys_age_seconds{" not in await secure.broker.core.metrics.text()
     await has_keys(secure)
     with issuer.outage():
@@ -60,7 +62,7 @@ async def test_a_broker_starts_during_an_outage_and_is_unhealthy_until_it_has_ke
         facts = await collect(make_target(str(secure.directory / "client.toml"), None, None), metrics=True)
     assert "oauth-keys" not in [reason.code for reason in facts.brokers[1].about.reasons]
     assert re.search(r'^flyq_oauth_keys_age_seconds\{provider="sso"\} \d', facts.metrics[1], re.MULTILINE)
-    assert [finding.what for finding in oauth.sections(facts)] == [f"OAuth issuer {issuer.url}"]
+    assert [finding.what for finding in oauth_sections(facts)] == [f"OAuth issuer {issuer.url}"]
 
 
 async def test_only_the_keys_and_rules_of_a_tokens_issuer_apply(secure: Any, issuer: Issuer) -> None:

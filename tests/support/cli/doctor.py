@@ -4,13 +4,29 @@ from __future__ import annotations
 
 from typing import Any
 
+from flyq.cli.doctor.folding import folded
+from flyq.health.checks import brokers, groups
 from flyq.health.facts import Probe
+from flyq.health.report import DOCTOR, report
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.version import __version__
 
 NOW = 1_800_000_000_000
 GIB = 1024**3
+
+
+def findings(facts, *checks):
+    """Return the rows of `doctor`, by default for all its checks."""
+    return list(folded(report(facts, DOCTOR._replace(checks=checks or DOCTOR.checks)).findings))
+
+
+def of_brokers(facts):
+    return findings(facts, brokers.state, brokers.notices, brokers.slowness, brokers.machines)
+
+
+def group_lag(facts):
+    return findings(facts, groups.lag)
 
 
 def about(**changes: Any) -> b.DescribeBrokerResponse:
@@ -21,8 +37,8 @@ def about(**changes: Any) -> b.DescribeBrokerResponse:
     return b.DescribeBrokerResponse(**{**fields, "accelerator": True, **changes})
 
 
-def cluster(*brokers: c.BrokerDescription, **changes: Any) -> c.DescribeClusterResponse:
-    return c.DescribeClusterResponse("c", 5, changes.pop("controller", 1), list(brokers), **changes)
+def cluster(*members: c.BrokerDescription, **changes: Any) -> c.DescribeClusterResponse:
+    return c.DescribeClusterResponse("c", 5, changes.pop("controller", 1), list(members), **changes)
 
 
 def at(number: int, **changes: Any) -> c.BrokerDescription:

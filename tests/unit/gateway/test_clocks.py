@@ -7,18 +7,20 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from flyq.gateway.rest.clocks import ClockFindings, blame_clocks
 
+from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.rest.cluster import RestCluster
-from flyq.gateway.rest.groups import group_path
+from flyq.gateway.rest.health import RestHealth
+from flyq.health.checks import clocks, groups
 from flyq.health.checks.clocks import clock_skews
-from flyq.health.facts import ClockSkew
+from flyq.health.facts import ClockSkew, Facts
+from flyq.health.report import View, report
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
 from flyq.model.messages import offset as o
 from flyq.protocol import apis
-from tests.support.cli.doctor import about
+from tests.support.cli.doctor import about, node
 
 NOW = 1_800_000_000_000
 AHEAD = ClockSkew(3, 1, 600_000)
@@ -29,10 +31,13 @@ def part(name: str, seconds: int, status: str = "late") -> h.GroupTrend:
     return h.GroupTrend(name.encode(), partitions=1, lag=1, lag_ms=seconds * 1000, statuses={"t": status})
 
 
-def blame(by_leader: dict[int, list[h.GroupTrend]], *skews: ClockSkew, partitions: int = 1) -> ClockFindings:
-    groups = dict.fromkeys(it.group for parts in by_leader.values() for it in parts)
-    rows = [{"group": it.decode(), "path": group_path(it), "late": True, "partitions": partitions} for it in groups]
-    return blame_clocks(rows, by_leader, skews)
+def blame(by_leader: dict[int, list[h.GroupTrend]], *skews: ClockSkew, partitions: int = 1) -> list[list[Any]]:
+    """Return the late groups, and the problems and notices about clocks."""
+    parts = [it for parts in by_leader.values() for it in parts]
+    listings = [o.GroupListing(group, partitions=partitions) for group in {it.group for it in parts}]
+    facts = Facts(groups=listings, consumer_groups=parts, lags_by_leader=by_leader, skews=skews)
+    _, *found = report(facts, View((clocks.skews,)))
+    return [[it.what for it in groups.lag(facts)], *([(it.what, it.code, it.seen) for it in some] for some in found)]
 
 
 def test_the_broker_that_differs_from_most_is_named() -> None:
@@ -59,25 +64,24 @@ def test_a_slow_response_or_an_unknown_time_is_no_skew() -> None:
     ],
 )
 def test_a_group_stays_late(by_leader: dict[int, list[h.GroupTrend]], skew: ClockSkew) -> None:
-    [row], problems, notices = blame(by_leader, skew)
-    assert (row["late"], problems, notices) == (True, [], [("broker 3", "clock", skew.observation)])
+    assert blame(by_leader, skew) == [["group g"], [], [("broker 3", "clock", skew.observation)]]
 
 
 def test_a_clock_is_only_a_notice_unless_it_explains_a_problem() -> None:
-    assert blame({1: [], 2: [], 3: [part("g", 601, "used-once")]}, AHEAD)[1:] == ([], [NOTICE])
-    assert blame({1: [], 2: [], 3: [part("g", 601)]}, AHEAD, partitions=0)[1:] == ([], [NOTICE])
+    assert blame({1: [], 2: [], 3: [part("g", 601, "used-once")]}, AHEAD) == [[], [], [NOTICE]]
+    assert blame({1: [], 2: [], 3: [part("g", 601)]}, AHEAD, partitions=0) == [[], [], [NOTICE]]
 
 
 def test_a_clock_replaces_only_the_problems_that_it_explains() -> None:
     by_leader = {1: [part("g", 2, "on-time")], 2: [], 3: [part("g", 598), part("stuck", 7_200)], 4: [], 5: []}
     other = ClockSkew(4, 1, 600_000)
-    groups, problems, notices = blame(by_leader, AHEAD, other)
-    assert [(row["group"], row["late"]) for row in groups] == [("g", False), ("stuck", True)]
+    late, problems, notices = blame(by_leader, AHEAD, other)
+    assert late == ["group stuck"]
     assert problems == [("broker 3", "clock", f"{NOTICE[2]}, which can explain the lag of group g")]
     assert notices == [("broker 4", "clock", other.observation)]
 
 
-class Brokers:
+class Brokers(RequestDispatcher):
     """Three brokers. The third is ten minutes ahead, and has another setting."""
 
     def __init__(self, lags: dict[int, list[h.GroupTrend]]) -> None:
@@ -88,7 +92,9 @@ class Brokers:
     async def __call__(self, request: Any, api: Any, message: Any, broker: int | None = None) -> tuple[Any, bytes]:
         if api is apis.DESCRIBE_CLUSTER:
             brokers = [c.BrokerDescription(broker_id=number, host="h", port=1) for number in (1, 2, 3)]
-            return SimpleNamespace(controller=1, brokers=brokers, transactional_ids=0), b""
+            return c.DescribeClusterResponse("c", 1, 1, brokers), b""
+        if api is apis.DESCRIBE_RAFT:
+            return node(1), b""
         if api is apis.LIST_GROUPS:
             groups = [o.GroupListing(it.group, partitions=1) for parts in self.lags.values() for it in parts]
             return SimpleNamespace(groups=groups, more=False), b""
@@ -107,7 +113,8 @@ class Brokers:
 
 
 async def get(brokers: Any, route: str, **query: str) -> Any:
-    response = await getattr(RestCluster(brokers, lambda: NOW), route)(SimpleNamespace(query=query))
+    handlers = RestHealth(brokers) if route == "health" else RestCluster(brokers)
+    response = await getattr(handlers, route)(SimpleNamespace(query=query))
     return json.loads(response.body)
 
 
@@ -123,8 +130,8 @@ async def test_the_health_report_keeps_a_group_that_is_late_on_another_broker() 
 async def test_differences_leave_the_cluster_healthy() -> None:
     assert await get(Brokers({}), "health") == {"healthy": True, "reasons": [], "counts": {}}
     health = await get(Brokers({}), "health", lag="1")
-    assert health["healthy"] and [it["code"] for it in health["notices"]] == ["settings-differ", "clock"]
-    assert health["notices"][0]["reason"].startswith("kafka.num_partitions is 1 on broker 1, 2, but 6 on broker 3; ")
+    assert health["healthy"] and [it["code"] for it in health["notices"]] == ["clock", "settings-differ"]
+    assert health["notices"][1]["reason"].startswith("kafka.num_partitions is 1 on broker 1, 2, but 6 on broker 3")
 
 
 async def test_a_value_that_all_brokers_keep_without_setting_it_is_a_notice() -> None:
@@ -134,7 +141,7 @@ async def test_a_value_that_all_brokers_keep_without_setting_it_is_a_notice() ->
 
     health = await get(WithKeptValue({}), "health", lag="1")
     [notice] = [it for it in health["notices"] if it["code"] == "settings-differ"]
-    assert health["healthy"] and notice["reason"].startswith("log.retention_ms is not set (30d is in effect); ")
+    assert health["healthy"] and notice["reason"].startswith("log.retention_ms is not set (30d is in effect)")
 
 
 async def test_brokers_get_a_duration_instead_of_a_time() -> None:

@@ -80,6 +80,7 @@ async def test_abandoned_groups_hide_no_other_problem(server: Any) -> None:
         "describe_cluster": c.DescribeClusterResponse("c", 1, 1, [c.BrokerDescription(1, "localhost", 7171)]),
         "describe_broker": DescribeBrokerResponse(1, "c", "test"),
         "describe_partitions": c.DescribePartitionsResponse(index=1, partitions=[]),
+        "describe_raft": c.DescribeRaftResponse(1, "leader", 1, 1, 1, 1, voters=[c.VoterInfo(1)]),
         "describe_history": history,
         "list_groups": o.ListGroupsResponse(listings),
         "metadata": m.MetadataResponse("c", 1, 1, [m.BrokerInfo(1, "localhost", 7171)], []),

@@ -104,9 +104,9 @@ def test_notices_are_merged_and_bounded():
 
     many = ClientProblemsResponse([client(str(number), "login") for number in range(20)], 500)
     notices = client_notices({1: many, 2: many, 3: ClientProblemsResponse([client("x", "new")], 1), 4: UnknownApi()})
-    subjects = [it.what for it in notices]
+    subjects = [it.finding.what for it in notices]
     assert len(set(subjects)) == len(subjects) == MAX_LISTED_CLIENTS + 1
-    assert "client x" in subjects and "480 more" in notices[-1].reason
+    assert "client x" in subjects and "480 more" in notices[-1].finding.seen
 
 
 def test_connection_warnings_are_rare_and_outlast_the_leak(caplog):

@@ -4,7 +4,7 @@ import { bytes, bytesPerSecond, count, duration, formatTime, micros, plural } fr
 import { History } from "../history.js";
 import { message } from "../markdown.js";
 import { BYTES, Plot } from "../plot.js";
-import { definitionList, state } from "../status.js";
+import { colourOf, definitionList, state } from "../status.js";
 import { Table } from "../table.js";
 
 const p99 = (latency) => micros(latency.count ? latency.p99_us : -1);
@@ -38,7 +38,7 @@ const VOTERS = [
 function brokerState(row, reasons) {
   if (row.about.error) return state("bad", "unreachable");
   if (row.fenced) return state("bad", "fenced");
-  if (reasons.length) return state("warn", "needs attention");
+  if (reasons.length) return state(colourOf(reasons), "needs attention");
   const condition = ["demoted", "slow", "draining"].find((name) => row[name]);
   return condition ? state("warn", condition) : state("ok", "live");
 }
@@ -95,11 +95,9 @@ class Broker {
 
   set(row, controller) {
     const about = row.about.error ? null : row.about;
-    const reasons = about
-      ? [...about.reasons, ...about.notices].map((reason) => reason.text)
-      : [row.about.error.message];
+    const reasons = about ? [...about.reasons, ...about.notices] : [{ text: row.about.error.message }];
     setChildren(this.state, brokerState(row, reasons));
-    setChildren(this.reasonList, reasons.map((text) => h("p", { class: "notice bad" }, message(text))));
+    setChildren(this.reasonList, reasons.map(({ text }) => h("p", { class: "notice bad" }, message(text))));
     setChildren(this.facts, definitionList([...clusterFacts(row, controller), ...(about ? ownFacts(about) : [])]));
   }
 }

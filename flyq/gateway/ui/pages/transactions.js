@@ -4,7 +4,7 @@ import { h, pageUrl, setChildren } from "../dom.js";
 import { count, duration, filtered } from "../format.js";
 import { SelectedRow } from "../selected.js";
 import { hidden } from "../session.js";
-import { definitionList, state } from "../status.js";
+import { colourOf, definitionList, state } from "../status.js";
 import { Table } from "../table.js";
 
 const MAX_IN_ROW = 3;
@@ -21,9 +21,7 @@ function partitionLinks(partitions, limit) {
 
 function badge([name, problems]) {
   const reasons = problems.map((problem) => problem.reason).join("\n");
-  if (!problems.length) return state("ok", name, reasons);
-  const lacksMarkers = problems.some((problem) => problem.kind === "transaction-markers");
-  return state(lacksMarkers ? "bad" : "warn", `${name}, overdue`, reasons);
+  return state(colourOf(problems), problems.length ? `${name}, overdue` : name, reasons);
 }
 
 function details(row, isPartial) {

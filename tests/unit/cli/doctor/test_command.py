@@ -12,15 +12,12 @@ import pytest
 from click.testing import CliRunner
 
 from flyq.cli.doctor import bundle, command
-from flyq.cli.doctor.command import findings
 from flyq.health import codes
-from flyq.health.checks import addresses
+from flyq.health.checks import addresses, groups, partitions, permissions, quorum, settings
 from flyq.health.checks import brokers as doctor_brokers
-from flyq.health.checks import cluster as doctor_cluster
-from flyq.health.checks.groups import group_lag
-from flyq.health.codes import CODES, ERROR, INFO, OK, WARNING
+from flyq.health.codes import ERROR, INFO, OK, WARNING
 from flyq.health.facts import BrokerFacts, Facts, Probe
-from flyq.health.finding import Finding, by_severity
+from flyq.health.finding import Finding
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
@@ -29,7 +26,19 @@ from flyq.model.messages.index import IndexGap, IndexInfo
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reports.lag_rows import PartitionLag
 from flyq.model.reports.limits import abbreviate
-from tests.support.cli.doctor import GIB, NOW, about, at, cluster, node, partition, successful_probe
+from tests.support.cli.doctor import (
+    GIB,
+    NOW,
+    about,
+    at,
+    cluster,
+    findings,
+    group_lag,
+    node,
+    of_brokers,
+    partition,
+    successful_probe,
+)
 
 DAY = 86_400_000
 
@@ -100,7 +109,7 @@ def test_versions(running, severity, seen) -> None:
 
 
 def test_a_healthy_broker() -> None:
-    [finding] = doctor_brokers.brokers(make_facts())
+    [finding] = of_brokers(make_facts())
     assert (finding.severity, finding.what) == (OK, "broker 1")
     assert "ext4 50.0 GiB free" in finding.seen
 
@@ -125,7 +134,7 @@ def test_a_healthy_broker() -> None:
     ],
 )
 def test_broker_problems(changes: dict[str, Any], expected: tuple[str, str]) -> None:
-    found = list(doctor_brokers.brokers(make_facts(about(**changes))))
+    found = list(of_brokers(make_facts(about(**changes))))
     assert wrong(found) == [expected]
     assert len(found) == 1, "nothing is fine about it"
     assert found[0].advice
@@ -142,12 +151,12 @@ def test_broker_problems(changes: dict[str, Any], expected: tuple[str, str]) -> 
     ],
 )
 def test_unknown_or_acceptable_values(changes: dict[str, Any]) -> None:
-    assert wrong(doctor_brokers.brokers(make_facts(about(**changes)))) == []
+    assert wrong(of_brokers(make_facts(about(**changes)))) == []
 
 
 def test_clocks() -> None:
     def clock(ahead: float, unsure: float = 0) -> list[tuple[str, str]]:
-        return wrong(doctor_brokers.brokers(make_facts(ahead_ms=ahead, unsure_ms=unsure)))
+        return wrong(of_brokers(make_facts(ahead_ms=ahead, unsure_ms=unsure)))
 
     assert clock(900) == clock(-1500, 600) == []
     assert clock(1500) == clock(-1500, 100) == [(WARNING, codes.CLOCK)]
@@ -159,7 +168,7 @@ def test_brokers_that_do_not_report() -> None:
         brokers={1: BrokerFacts(error="refused"), 2: BrokerFacts(error="refused")},
         cluster=cluster(at(1, fenced=True), at(2)),
     )
-    assert wrong(doctor_brokers.brokers(facts)) == [
+    assert wrong(of_brokers(facts)) == [
         (ERROR, codes.BROKER_FENCED), (ERROR, codes.BROKER_UNREACHABLE), (WARNING, codes.BROKER_UNREACHABLE),
     ]  # fmt: skip
 
@@ -170,7 +179,7 @@ def test_brokers_that_do_not_report() -> None:
 def test_consensus() -> None:
     def raft(*nodes: c.DescribeRaftResponse, controller: int | None = 1) -> list[tuple[str, str]]:
         facts = Facts(cluster=cluster(at(1), controller=controller), raft={one.node_id: one for one in nodes})
-        return wrong(doctor_cluster.raft(facts))
+        return wrong(findings(facts, quorum.controller, quorum.voters, quorum.progress))
 
     assert raft(node(1, "leader"), node(2), node(3)) == []
     assert raft(node(1, "leader"), node(2)) == [(WARNING, codes.VOTER_MISSING)]
@@ -178,7 +187,7 @@ def test_consensus() -> None:
     lagging = node(3, applied=100, commit=50_000)
     assert raft(node(1, "leader", applied=50_000), node(2, applied=49_000), lagging) == [(WARNING, codes.RAFT_BEHIND)]
     assert raft(node(1, "leader"), node(2, writer_stalled=True), node(3)) == [(ERROR, codes.WRITER_STALLED)]
-    assert list(doctor_cluster.raft(Facts())) == []
+    assert list(findings(Facts(), quorum.controller, quorum.voters, quorum.progress)) == []
 
 
 def test_a_missing_response_is_unknown_until_the_cluster_confirms_the_failure() -> None:
@@ -202,15 +211,15 @@ def test_a_missing_response_is_unknown_until_the_cluster_confirms_the_failure() 
 
 def test_partitions_by_kind() -> None:
     states = [partition(0, "leaderless"), *[partition(n, "under-replicated") for n in range(1, 9)], partition(9, "new")]
-    leaderless, replicas, new = doctor_cluster.partitions(Facts(partitions=states))
+    leaderless, new, replicas = findings(Facts(partitions=states), partitions.problems)
     assert (leaderless.severity, leaderless.code, leaderless.what) == (ERROR, codes.LEADERLESS, "1 partition")
     assert (replicas.severity, replicas.what) == (WARNING, "8 partitions")
     assert replicas.seen == "t-1, t-2, t-3, t-4, t-5 and 3 more: why under-replicated"
-    assert new.code in CODES
-    [fine] = doctor_cluster.partitions(Facts(cluster=cluster(at(1))))
+    assert (new.code, new.severity) == ("new", ERROR)  # from a later release
+    [fine] = findings(Facts(cluster=cluster(at(1))), partitions.problems)
     assert fine.severity == OK
     # without a controller the metadata is stale, so no check is reported as passed
-    assert list(doctor_cluster.partitions(Facts(cluster=cluster(at(1), controller=None)))) == []
+    assert findings(Facts(cluster=cluster(at(1), controller=None)), partitions.problems) == []
 
 
 def test_coordinators() -> None:
@@ -218,7 +227,7 @@ def test_coordinators() -> None:
         cluster=cluster(at(1), at(2, fenced=True)),
         groups=[GroupListing(b"a", coordinator=1), GroupListing(b"b\xff", coordinator=2), GroupListing(b"c")],
     )
-    [finding] = doctor_cluster.groups(facts)
+    [finding] = groups.coordinators(facts)
     assert (finding.code, finding.seen) == (codes.COORDINATOR, "b\\xff, c: no coordinator")
 
 
@@ -237,13 +246,13 @@ def test_risky_configurations() -> None:
         topic("os", 3, flush_policy="os", min_insync_replicas="2"),
     ]
     facts = Facts(cluster=cluster(at(1), at(2), at(3)), topics=topics)
-    found = list(doctor_cluster.configurations(facts))
+    found = list(settings.configurations(facts))
     assert [(finding.severity, finding.what) for finding in found] == [
         (WARNING, "topic one"), (WARNING, "topic alone"), (WARNING, "topic loose"), (INFO, "topic os"),
     ]  # fmt: skip
     assert found[0].advice == "run flyq admin topics alter TOPIC --replication-factor 3"
     # a single broker is expected to have one replica of each partition
-    assert wrong(doctor_cluster.configurations(Facts(cluster=cluster(at(1)), topics=[topics[1]]))) == []
+    assert wrong(settings.configurations(Facts(cluster=cluster(at(1)), topics=[topics[1]]))) == []
 
 
 def test_groups_that_are_far_behind() -> None:
@@ -268,9 +277,9 @@ def test_abandoned_groups_do_not_hide_late_ones() -> None:
 @pytest.mark.parametrize(("members", "severity", "names"), [(0, INFO, "a, b"), (1, WARNING, "b, a")])
 def test_groups_that_were_not_checked_are_reported(members: int, severity: str, names: str) -> None:
     facts = Facts(groups=[GroupListing(b"a"), GroupListing(b"b", members=members)], unmeasured_groups=[b"a", b"b"])
-    [finding] = doctor_cluster.unmeasured_groups(facts)
+    [finding] = groups.unmeasured(facts)
     assert (finding.severity, finding.what, finding.seen.rpartition(": ")[2]) == (severity, "2 groups", names)
-    assert list(doctor_cluster.unmeasured_groups(Facts())) == []
+    assert list(groups.unmeasured(Facts())) == []
 
 
 def test_indexes_that_are_not_complete() -> None:
@@ -279,7 +288,7 @@ def test_indexes_that_are_not_complete() -> None:
         return IndexInfo(topic="t", kind=kind, stale_ms=seconds * 1000, rebuilding=rebuilding, gap_count=1, gaps=gaps)
 
     facts = Facts(indexes=[(1, index("key", 601, 1)), (2, index("json:a", 600, 1)), (2, index("json:b", 3, 0))])
-    lasting, building = doctor_cluster.indexes(facts)
+    lasting, building = partitions.indexes(facts)
     assert (lasting.severity, lasting.code, building.severity) == (WARNING, codes.INDEX_STALE, INFO)
     assert lasting.seen == "not complete for 10 minutes: key of t-0 on broker 1 (key is damaged)"
     assert building.seen == "being built: json:a of t-0 on broker 2 (json:a is damaged)"
@@ -287,20 +296,20 @@ def test_indexes_that_are_not_complete() -> None:
 
 def test_compaction_that_failed() -> None:
     infos = [(1, CompactionInfo(topic="t", failure="no room")), (2, CompactionInfo(topic="t"))]
-    [finding] = doctor_cluster.compaction(Facts(compaction=infos))
+    [finding] = partitions.compaction(Facts(compaction=infos))
     assert (finding.what, finding.code) == ("t-0 on broker 1", codes.COMPACTION)
 
 
 def test_failed_requests() -> None:
     silent = {"raft of broker 1": "refused", "metrics of broker 11": "404"}
     facts = Facts(failed_checks={"topics": "timed out", **silent}, brokers={1: BrokerFacts(error="refused")})
-    metrics, topics = doctor_cluster.failed_checks(facts)
+    metrics, topics = permissions.failed_checks(facts)
     assert (topics.severity, topics.what, metrics.what) == (WARNING, "topics", "metrics of broker 11")
 
 
 def test_the_worst_findings_come_first() -> None:
-    found = [Finding(severity, codes.CLOCK, severity, "") for severity in (OK, INFO, ERROR, WARNING, ERROR)]
-    assert [finding.what for finding in by_severity(found)] == [ERROR, ERROR, WARNING, INFO, OK]
+    found = [Finding(codes.CLOCK, severity, "", severity=severity) for severity in (OK, INFO, ERROR, WARNING, ERROR)]
+    assert [finding.what for finding in findings(Facts(), lambda facts: found)] == [ERROR, ERROR, WARNING, INFO, OK]
     assert [finding.is_problem for finding in found] == [False, False, True, True, True]
     assert found[2].row()["runbook"] == "docs/runbook.md#clock"
     assert abbreviate(["a"]) == "a"

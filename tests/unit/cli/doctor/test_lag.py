@@ -8,12 +8,11 @@ from typing import Any
 import pytest
 
 from flyq.cli.doctor.collector import _record_readers
-from flyq.cli.doctor.command import findings
-from flyq.health.checks.groups import group_lag, reported_by_leaders
 from flyq.health.facts import Facts
 from flyq.model.messages.history import GroupPartitionReport, GroupTrend, JobCounts
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reports.lag_rows import PartitionLag
+from tests.support.cli.doctor import findings, group_lag
 
 
 def late(partition: int, group: bytes = b"g", seconds: float | None = 900.0) -> PartitionLag:
@@ -63,7 +62,7 @@ def test_different_advice_names_its_groups() -> None:
 
 @pytest.mark.parametrize(
     ("lag_ms", "statuses", "expected"),
-    [(900_000, {}, ["g is 15 m 0 s behind"]), (1_000, {}, []), (900_000, {"t": "used-once"}, [])],
+    [(900_000, {}, ["g is more than 5 minutes behind"]), (1_000, {}, []), (900_000, {"t": "used-once"}, [])],
 )
 def test_leaders_judge_the_lag_in_a_topic_that_may_not_be_read(
     lag_ms: int, statuses: dict[str, str], expected: list[str]
@@ -72,14 +71,15 @@ def test_leaders_judge_the_lag_in_a_topic_that_may_not_be_read(
         groups=[GroupListing(b"g", partitions=1)],
         lagging=[late(0, seconds=None)],
         consumer_groups=[GroupTrend(b"g", 1, 1_000, lag_ms, statuses=statuses)],
+        unreadable_topics={"t"},
     )
-    assert list(reported_by_leaders(facts)) == []
-    facts.unreadable_topics = {"t"}
-    assert [finding.seen for finding in reported_by_leaders(facts)] == expected
+    assert [finding.seen for finding in group_lag(facts)] == expected
 
 
-@pytest.mark.parametrize(("age_seconds", "count"), [(900.0, 0), (1.0, 1)], ids=["warning", "information"])
-def test_only_a_warning_about_a_readable_topic_replaces_that_of_the_leaders(age_seconds: float, count: int) -> None:
+@pytest.mark.parametrize(("age_seconds", "is_dated_ahead"), [(900.0, False), (1.0, True)])
+def test_a_warning_about_a_readable_topic_replaces_that_of_the_leaders(
+    age_seconds: float, is_dated_ahead: bool
+) -> None:
     facts = Facts(
         groups=[GroupListing(b"g", partitions=2)],
         lagging=[late(0, seconds=None), PartitionLag(b"g", "readable", 0, 5, 1, age_seconds)],
@@ -87,7 +87,8 @@ def test_only_a_warning_about_a_readable_topic_replaces_that_of_the_leaders(age_
         consumer_groups=[GroupTrend(b"g", 2, 1_001, 900_000)],
         unreadable_topics={"t"},
     )
-    assert len(list(reported_by_leaders(facts))) == count
+    [finding] = group_lag(facts)
+    assert "behind in readable-0" in finding.seen and ("dated after its arrival" in finding.seen) == is_dated_ahead
 
 
 @pytest.mark.parametrize(
@@ -114,7 +115,7 @@ def test_a_group_without_members_needs_consumers_if_several_partitions_are_late(
         pytest.param(1, None, 900_000, True, id="late"),
         pytest.param(0, None, 900_000, False, id="never commits"),
         pytest.param(1, JobCounts(), 900_000, False, id="a queue"),
-        pytest.param(1, None, 1_000, False, id="a record that is dated ahead"),
+        pytest.param(1, None, 1_000, True, id="a record that is dated ahead"),
     ],
 )
 def test_a_login_that_may_not_read_fails_for_the_same_groups_as_others(
@@ -123,7 +124,7 @@ def test_a_login_that_may_not_read_fails_for_the_same_groups_as_others(
     facts = Facts(
         groups=[GroupListing(b"g", partitions=offsets)],
         lagging=[PartitionLag(b"g", "t", 0, 5, 1_000, None, jobs)],
-        consumer_groups=[GroupTrend(b"g", 1, 1_000, lag_ms, statuses={"t": "late"})],
+        consumer_groups=[GroupTrend(b"g", 1, 1_000, lag_ms, jobs=jobs, statuses={"t": "late"})],
         unreadable_topics={"t"},
     )
     assert any(it.is_problem and it.code == "consumer-lag" for it in findings(facts)) == fails

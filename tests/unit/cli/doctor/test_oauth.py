@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from flyq.cli.doctor.oauth import sections
 
 from flyq.broker.monitoring.describe_broker import oauth_info
+from flyq.health.checks.settings import oauth_sections
 from flyq.health.facts import BrokerFacts, Facts
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.security.authn.oauth import Provider
@@ -23,7 +23,7 @@ def findings(*brokers: list[Provider] | None) -> list[str]:
     for number, providers in enumerate(brokers, 1):
         about = DescribeBrokerResponse(number, "c", "v", oauth=[oauth_info(provider) for provider in providers or ()])
         facts.brokers[number] = BrokerFacts(None if providers is None else about)
-    return [f"{finding.severity}: {finding.seen}" for finding in sections(facts)]
+    return [f"{finding.severity}: {finding.seen}" for finding in oauth_sections(facts)]
 
 
 def test_a_cluster_without_sections_has_no_finding() -> None:
@@ -67,4 +67,4 @@ def test_a_setting_that_only_the_previous_release_has_is_no_difference() -> None
         number: BrokerFacts(DescribeBrokerResponse(number, "c", "v", oauth=[section]))
         for number, section in enumerate((previous, oauth_info(PROVIDER)), 1)
     }
-    assert [finding.severity for finding in sections(Facts(brokers=brokers))] == ["ok"]
+    assert [finding.severity for finding in oauth_sections(Facts(brokers=brokers))] == ["ok"]

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from flyq.cli.doctor import probes
-from flyq.cli.doctor.command import findings
 from flyq.client.cluster.bootstrap import Address
 from flyq.health import codes
 from flyq.health.checks.permissions import not_permitted
@@ -16,7 +15,7 @@ from flyq.health.codes import ERROR, INFO, WARNING
 from flyq.health.facts import BrokerFacts, Cause, Facts, Probe
 from flyq.health.finding import Finding
 from flyq.model.errors import NotAuthorized
-from tests.support.cli.doctor import about, at, cluster, node, partition, successful_probe
+from tests.support.cli.doctor import about, at, cluster, findings, node, partition, successful_probe
 from tests.support.network.closed_port import CLOSED_ADDRESS
 
 

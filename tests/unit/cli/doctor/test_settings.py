@@ -11,10 +11,10 @@ from flyq.app.config import load_config
 from flyq.app.config_comparison import compared_settings
 from flyq.broker.monitoring.compared_settings import digest, settings_in_effect
 from flyq.broker.settings import BrokerSettings
-from flyq.cli.doctor import command
 from flyq.health.codes import INFO
 from flyq.health.facts import BrokerFacts, Facts
 from flyq.health.finding import Finding
+from flyq.health.report import DOCTOR, STRICT_DOCTOR, report
 from flyq.model.limits import OFFSETS_RETENTION_MS
 from flyq.model.messages.broker import SettingInfo
 from tests.support.cli.doctor import about
@@ -30,7 +30,7 @@ def findings(*brokers: _Settings | None) -> list[Finding]:
     """None stands for a broker that has not responded."""
     described = [None if settings is None else about(settings=settings) for settings in brokers]
     facts = Facts(brokers={number: BrokerFacts(it) for number, it in enumerate(described, 1)})
-    return [finding for finding in command.findings(facts) if finding.code == "settings-differ"]
+    return [finding for finding in report(facts, DOCTOR).findings if finding.code == "settings-differ"]
 
 
 def configured(flags: dict[str, Any]) -> _Settings:
@@ -47,7 +47,7 @@ def test_one_finding_names_each_setting_with_its_brokers_and_values() -> None:
         "log.retention_ms is 30d on broker 1, 3, but 7d on broker 2"
     )
     assert finding.advice.endswith("`flyq admin configs alter --cluster -c retention.ms=VALUE`")
-    assert finding.severity == INFO and not finding.fails(strict=True)
+    assert finding.severity == INFO and not STRICT_DOCTOR.fails(finding)
 
 
 def test_only_log_settings_can_be_overridden_for_the_cluster() -> None:
@@ -64,7 +64,7 @@ def test_an_omitted_setting_is_named_with_the_value_in_effect() -> None:
 def test_a_value_that_all_brokers_keep_without_setting_it_is_named() -> None:
     inherited = {"log.cleanup_policy": setting("", True), "log.segment_ms": setting("5")}
     [finding] = findings(inherited, None, inherited)
-    assert finding.seen == "log.cleanup_policy is not set (empty is in effect)" and not finding.fails(strict=True)
+    assert finding.seen == "log.cleanup_policy is not set (empty is in effect)" and not STRICT_DOCTOR.fails(finding)
 
 
 def test_sizes_that_round_to_the_same_text_differ() -> None:

@@ -7,17 +7,18 @@ from flyq.health.checks.cluster import partitions
 
 from flyq.broker.monitoring.describe_broker import latency
 from flyq.broker.monitoring.recent_metrics import RecentHistogram
-from flyq.health.checks.brokers import brokers
+from flyq.health.checks import partitions
 from flyq.health.facts import BrokerFacts, Facts
+from flyq.health.report import STRICT_DOCTOR
 from flyq.model.messages.broker import LatencyInfo, NoticeInfo
 from flyq.model.messages.cluster import EndpointInfo, FollowerInfo, PartitionDescription, Problem
 from flyq.model.slow_broker import OPERATOR
 from flyq.telemetry.cells import HistogramCell
-from tests.support.cli.doctor import about, at, cluster
+from tests.support.cli.doctor import about, at, cluster, of_brokers
 
 
 def findings(described, response):
-    return list(brokers(Facts(0, "", cluster=cluster(described), brokers={1: BrokerFacts(about=response)})))
+    return list(of_brokers(Facts(0, "", cluster=cluster(described), brokers={1: BrokerFacts(about=response)})))
 
 
 def test_recent_flushes_count_however_many_were_fast_before():
@@ -75,7 +76,9 @@ def test_a_warning_ends_with_its_cause(field, code):
 )
 def test_the_advice_for_a_missing_replica_follows_its_cause(kind, state, expected):
     described = PartitionDescription("t", 1, 0, 1, 1, 1, [1, 2, 3], [1, 2], problems=[Problem(kind, "")])
-    (finding,) = partitions(Facts(0, "", cluster=cluster(at(1), at(2), at(3, **state)), partitions=[described]))
+    (finding,) = partitions.problems(
+        Facts(0, "", cluster=cluster(at(1), at(2), at(3, **state)), partitions=[described])
+    )
     assert finding.advice.startswith(expected) and ";" not in finding.advice
 
 
@@ -84,7 +87,7 @@ def test_a_suspension_is_shown_and_is_advice_only_while_the_broker_is_slow():
     advice, _ = findings(at(1, slow="disk", **suspended), about())
     assert "suspended for 1 m 30 s, because an operator" in advice.seen and "auto_demote" not in advice.seen
     shown, _ = findings(at(1, **suspended), about())
-    assert "suspended for 1 m 30 s" in shown.seen and not shown.fails(strict=True)
+    assert "suspended for 1 m 30 s" in shown.seen and not STRICT_DOCTOR.fails(shown)
 
 
 def demotion_notice(state, *followers, isr=(1, 2)):
@@ -93,7 +96,7 @@ def demotion_notice(state, *followers, isr=(1, 2)):
         PartitionDescription("t", 1, n, 1, 1, 1, [*isr, 3], [*isr], min_insync=2, followers=[follower])
         for n, follower in enumerate(FollowerInfo(3, lag_records=lag, caught_up_ms=ms) for lag, ms in followers)
     ]
-    (finding,) = brokers(Facts(0, "", cluster=cluster(at(1), at(2), at(3, **state)), partitions=described))
+    (finding,) = of_brokers(Facts(0, "", cluster=cluster(at(1), at(2), at(3, **state)), partitions=described))
     assert finding.severity == ("warning" if finding.code == "slow-broker" else "info")
     return finding.seen
 
@@ -118,6 +121,6 @@ def test_a_partition_with_a_spare_replica_is_not_at_risk():
 
 def test_a_slow_host_is_named():
     pair = [at(number, slow="disk", endpoints={"peer": EndpointInfo("big", number)}) for number in (3, 6)]
-    first, second = brokers(Facts(0, "", cluster=cluster(at(1), *pair)))
+    first, second = of_brokers(Facts(0, "", cluster=cluster(at(1), *pair)))
     assert "broker 6 on the same host (big) is slow too" in first.seen and "auto_demote" not in first.seen
     assert (first.severity, second.what) == ("warning", "broker 6")

@@ -7,6 +7,7 @@ from flyq.health.checks.transactions import id_limit, unfinished
 from flyq.health.facts import Facts
 from flyq.model.messages.cluster import DescribeClusterResponse
 from flyq.model.messages.transaction import TransactionInfo
+from tests.support.cli.doctor import findings
 
 
 def facts_of(*infos: TransactionInfo, ids: int = 1) -> Facts:
@@ -20,7 +21,7 @@ def test_recent_transactions_are_no_problem() -> None:
 
 def test_only_the_oldest_are_listed() -> None:
     infos = [TransactionInfo(transactional_id=b"-%d x" % n, state="open", age_ms=400_000 + n) for n in range(8)]
-    found = list(unfinished(facts_of(*infos)))
+    found = findings(facts_of(*infos), unfinished)
     assert (len(found), found[-1].what) == (6, "3 more transactions")
     assert found[0].advice.endswith("abort -- '-7 x'")
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from flyq.health.checks import unread_records
-from flyq.health.checks.groups import group_lag
 from flyq.health.codes import ERROR, INFO, WARNING
 from flyq.health.facts import Facts
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.messages.offset import GroupListing
 from flyq.model.reports.lag_rows import PartitionLag
+from tests.support.cli.doctor import group_lag
 
 
 def test_only_an_urgent_loss_is_an_error() -> None:
