@@ -483,7 +483,7 @@ _DECLARED = (
     ),
     ServiceOperation(
         "describe_groups", o.DescribeGroupsRequest, o.DescribeGroupsResponse,
-        lambda d: _bind(group_admin.describe_groups, d.cluster, d.authorizer.can_describe),
+        lambda d: _bind(group_admin.describe_groups, d.cluster),
         acl.per_group(Operation.DESCRIBE, o.GroupInfo), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(

@@ -13,7 +13,7 @@ from flyq.health.finding import Finding, group_subject, passed
 from flyq.model.messages.offset import GroupListing, WaitingClients
 from flyq.model.names import group_text
 from flyq.model.reports.group_lag import GROUP_LATE_SECONDS, is_lagging
-from flyq.model.reports.lag_rows import PartitionLag
+from flyq.model.reports.lag_rows import LagTotal, PartitionLag
 from flyq.model.reports.limits import Priority, abbreviate, group_priority
 from flyq.model.units import short_seconds
 
@@ -39,33 +39,53 @@ def lag(facts: Facts) -> Iterator[Finding]:
 
     The partitions' leaders decide, unless the collector has measured the age of a group's records itself.
     """
-    totals, measured = facts.reported_lags, _late_partitions(facts)
+    measured = _late_partitions(facts)
     listings = {listing.group: listing for listing in facts.groups}
     judged = {it.group for it in facts.lagging if it.jobs is None and it.seconds is not None}
     judged -= {it.group for it in facts.lagging if it.topic in facts.unreadable_topics}
     judged |= explained_groups(facts).keys()
-    ranked: list[tuple[Priority, Finding]] = []
-    for group in dict.fromkeys([*measured, *(group for group, total in totals.items() if total.late)]):
-        listing, total = listings.get(group, GroupListing(group)), totals[group]
-        subject = group_subject(group, is_queue=total.jobs is not None)
-        if partitions := measured.get(group):
-            seconds, observation = max(late.seconds for late in partitions), _observation(partitions)
-            advice = _advice(facts, [late.position for late in partitions], has_members=listing.members > 0)
-        elif total.jobs is not None:
-            seconds, advice = total.wait_seconds, "start more workers"
-            observation = f"a job has waited {short_seconds(seconds)} for a worker"
-        elif listing.partitions and group not in judged:  # a group without offsets may never commit
-            seconds, advice = total.age.known, "check members and partitions with flyq admin groups describe"
-            observation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
-        else:
-            continue
-        # Whole minutes keep the order stable. A group that stopped long ago is far behind.
-        minutes = seconds // 60
-        rank = group_priority(
-            has_members=listing.members > 0, is_queue=subject.kind == "queue", lag=minutes, idle=minutes
-        )
-        ranked.append((rank, Finding(codes.CONSUMER_LAG, subject, observation, advice)))
-    return (finding for _, finding in sorted(ranked, key=lambda it: (it[0], it[1].what)))
+    ranked: list[tuple[Priority, bytes, Finding]] = []
+    for group in {*measured, *(group for group, total in facts.reported_lags.items() if total.late)}:
+        listing, total = listings.get(group, GroupListing(group)), facts.reported_lags[group]
+        candidates = [_measured(facts, listing, measured[group])] if group in measured else []
+        # A consumer group without offsets may never commit.
+        if total.late and (total.jobs is not None or (listing.partitions and group not in judged)):
+            candidates.append(_reported(group, total))
+        if candidates:
+            finding, seconds = max(candidates, key=lambda candidate: candidate[0].is_problem)
+            minutes, is_queue = seconds // 60, total.jobs is not None  # whole minutes keep the order stable
+            rank = group_priority(has_members=listing.members > 0, is_queue=is_queue, lag=minutes, idle=minutes)
+            ranked.append((rank, group, finding))
+    return (finding for *_, finding in sorted(ranked))
+
+
+def _reported(group: bytes, total: LagTotal) -> tuple[Finding, float]:
+    """Return the finding for a group that its leaders call late, and the seconds that it is behind."""
+    if total.jobs is not None:
+        subject, seconds = group_subject(group, is_queue=True), total.wait_seconds
+        observation = f"a job has waited {short_seconds(seconds)} for a worker"
+        return Finding(codes.CONSUMER_LAG, subject, observation, "start more workers"), seconds
+    observation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
+    advice = "check members and partitions with flyq admin groups describe"
+    return _late_group(group, total.age.known, observation, advice), total.age.known
+
+
+def _measured(facts: Facts, listing: GroupListing, late: Sequence[_Late]) -> tuple[Finding, float]:
+    """Like `_reported`, with the worst partition that the collector has found."""
+    late = [it for it in late if is_lagging(it.position.seconds or 0)] or late
+    position, seconds = max(late, key=lambda it: it.seconds)
+    observation = f"{short_seconds(seconds)} behind in {position.topic}-{position.partition} ({position.lag:,} records)"
+    advice = _advice(facts, [it.position for it in late], has_members=listing.members > 0)
+    return _late_group(listing.group, position.seconds or 0, observation, advice), seconds
+
+
+def _late_group(group: bytes, age_seconds: float, observation: str, advice: str) -> Finding:
+    """A wait that the record's timestamp does not show is only information: consumers may wait for that time."""
+    if is_lagging(age_seconds):
+        return Finding(codes.CONSUMER_LAG, group_subject(group), observation, advice)
+    observation += ", at a record that is dated after its arrival"
+    advice = "unless the consumers wait for their records' timestamps, check them and the producers' clocks"
+    return Finding(codes.CONSUMER_LAG, group_subject(group), observation, advice, INFO)
 
 
 def _late_partitions(facts: Facts) -> dict[bytes, list[_Late]]:
@@ -81,12 +101,6 @@ def _late_partitions(facts: Facts) -> dict[bytes, list[_Late]]:
         if facts.reported_lags[position.group].is_late_in(position.topic, seconds):
             found.setdefault(position.group, []).append(_Late(position, seconds))
     return found
-
-
-def _observation(partitions: Sequence[_Late]) -> str:
-    position, seconds = max(partitions, key=lambda late: late.seconds)
-    text = f"{short_seconds(seconds)} behind in {position.topic}-{position.partition} ({position.lag:,} records)"
-    return text if is_lagging(position.seconds or 0) else f"{text}, at a record that is dated after its arrival"
 
 
 def _advice(facts: Facts, late: Sequence[PartitionLag], *, has_members: bool) -> str:

@@ -1,16 +1,21 @@
-"""Describing a group needs no permission on the cluster, although the brokers' reports do."""
+"""The brokers' reports on a group need no permission on the cluster, and reveal nothing else."""
+
+from contextlib import aclosing
 
 import pytest
 
 from flyq import TopicPartition
 from flyq.cli.state.groups import group_documents, topic_names
+from flyq.model.errors import NotAuthorized
+from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse
 from flyq.model.security import Acl, Operation, ResourceKind
+from flyq.protocol import apis
 from flyq.security.audit.log import Event
 
 pytestmark = pytest.mark.slow
 
 
-async def test_a_group_is_described_without_the_reports(secure, monkeypatch):
+async def test_a_group_is_described_without_a_denial(secure, monkeypatch):
     resources = (ResourceKind.TOPIC, "t"), (ResourceKind.GROUP, "g")
     rules = [Acl("User:app", operation, *it) for it in resources for operation in (Operation.READ, Operation.DESCRIBE)]
     login = await secure.user("app", rules)
@@ -35,3 +40,38 @@ async def test_a_group_is_described_without_the_reports(secure, monkeypatch):
         assert events == []
         status, _, body = await secure.http("/v1/groups/g", header)
         assert (status, body["lag"], len(body["uncommitted"])) == (200, 1, 1)
+
+
+async def test_a_restricted_user_gets_the_verdicts_of_an_administrator(secure, monkeypatch):
+    monkeypatch.setattr("flyq.model.reports.group_lag.GROUP_LATE_SECONDS", 0)
+    monkeypatch.setattr("flyq.broker.monitoring.groups.lag.CACHE_SECONDS", 0)
+    kinds = ResourceKind.TOPIC, ResourceKind.GROUP
+    login = await secure.user("app", [Acl("User:app", Operation.DESCRIBE, it, "own-", prefix=True) for it in kinds])
+    async with secure.connect() as admin, admin.producer() as producer:
+        for topic in ("own-jobs", "own-records", "secret"):
+            await admin.admin.create_topics([topic])
+            await producer.send_many(topic, [b"v"] * 5, timestamps=[1] * 5)
+            await producer.flush()
+        async with admin.worker("own-jobs", group_id="own-queue") as worker:
+            await (await anext(aiter(worker))).accept()
+        async with admin.consumer("own-records", group_id="own-once", auto_offset_reset="earliest") as consumer:
+            await consumer.getone()
+            await consumer.commit()
+        for group, topic in (("own-elsewhere", "secret"), ("secret", "own-records")):
+            await admin.admin.reset_group_offsets(group, {TopicPartition(topic, 0): 0})
+        tokens = [await admin.admin.create_token(user) for user in ("admin", "app")]
+
+    async def verdicts(token):
+        _, _, body = await secure.http("/v1/cluster/health?lag=1&partial=1", f"Authorization: Bearer {token}")
+        return {it["what"]: it["severity"] for it in (*body["reasons"], *body["notices"])}
+
+    own = {"queue own-queue": "warning", "group own-once": "info"}
+    assert await verdicts(tokens[0]) == own | {"group own-elsewhere": "warning", "group secret": "warning"}
+    assert await verdicts(tokens[1]) == own
+    async with aclosing(await secure.open(login)) as connection:
+        request = DescribeHistoryRequest(0, False, False, groups=True, dead_letters=True, group_partitions=True)
+        response = await connection.call(apis.DESCRIBE_HISTORY, request, DescribeHistoryResponse, timeout=20)
+        assert len(response.groups) == 2 and "secret" not in repr(response)
+        for request in (DescribeHistoryRequest(samples=False), DescribeHistoryRequest(events=False)):
+            with pytest.raises(NotAuthorized):
+                await connection.call(apis.DESCRIBE_HISTORY, request, DescribeHistoryResponse, timeout=20)

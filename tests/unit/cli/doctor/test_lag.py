@@ -76,10 +76,8 @@ def test_leaders_judge_the_lag_in_a_topic_that_may_not_be_read(
     assert [finding.seen for finding in group_lag(facts)] == expected
 
 
-@pytest.mark.parametrize(("age_seconds", "is_dated_ahead"), [(900.0, False), (1.0, True)])
-def test_a_warning_about_a_readable_topic_replaces_that_of_the_leaders(
-    age_seconds: float, is_dated_ahead: bool
-) -> None:
+@pytest.mark.parametrize(("age_seconds", "seen"), [(900.0, "in readable-0"), (1.0, "more than 5 minutes")])
+def test_only_a_warning_about_a_readable_topic_replaces_that_of_the_leaders(age_seconds: float, seen: str) -> None:
     facts = Facts(
         groups=[GroupListing(b"g", partitions=2)],
         lagging=[late(0, seconds=None), PartitionLag(b"g", "readable", 0, 5, 1, age_seconds)],
@@ -88,7 +86,7 @@ def test_a_warning_about_a_readable_topic_replaces_that_of_the_leaders(
         unreadable_topics={"t"},
     )
     [finding] = group_lag(facts)
-    assert "behind in readable-0" in finding.seen and ("dated after its arrival" in finding.seen) == is_dated_ahead
+    assert finding.is_problem and seen in finding.seen
 
 
 @pytest.mark.parametrize(
@@ -115,7 +113,7 @@ def test_a_group_without_members_needs_consumers_if_several_partitions_are_late(
         pytest.param(1, None, 900_000, True, id="late"),
         pytest.param(0, None, 900_000, False, id="never commits"),
         pytest.param(1, JobCounts(), 900_000, False, id="a queue"),
-        pytest.param(1, None, 1_000, True, id="a record that is dated ahead"),
+        pytest.param(1, None, 1_000, False, id="a record that is dated ahead"),
     ],
 )
 def test_a_login_that_may_not_read_fails_for_the_same_groups_as_others(

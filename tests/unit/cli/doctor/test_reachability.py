@@ -14,7 +14,6 @@ from flyq.health.checks.permissions import not_permitted
 from flyq.health.codes import ERROR, INFO, WARNING
 from flyq.health.facts import BrokerFacts, Cause, Facts, Probe
 from flyq.health.finding import Finding
-from flyq.model.errors import NotAuthorized
 from tests.support.cli.doctor import about, at, cluster, findings, node, partition, successful_probe
 from tests.support.network.closed_port import CLOSED_ADDRESS
 
@@ -124,8 +123,8 @@ async def test_a_probe_finds_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
 )
 def test_a_missing_permission_is_reported_once(denial: str, command: str) -> None:
     facts = Facts(brokers={1: BrokerFacts(error=denial)})
-    facts.record_failure("cluster", NotAuthorized(denial))
-    facts.record_failure("diagnostics", NotAuthorized(denial), 1)
+    facts.record_failure("cluster", denial, is_denial=True)
+    facts.record_failure("diagnostics", denial, 1, is_denial=True)
     [finding] = [finding for finding in findings(facts) if finding.is_problem]
     assert finding.seen.startswith(f"not permitted: {denial}; not checked: cluster, diagnostics; so it is unknown")
     assert finding.advice.partition(", or run ")[2] == command

@@ -10,8 +10,8 @@ from flyq.broker.monitoring.groups.lag import GroupLag
 from flyq.broker.monitoring.groups.metrics import GroupMetrics
 from flyq.broker.monitoring.history import TREND_MS, History
 from flyq.broker.monitoring.recent_events import RecentEvents
-from flyq.health.checks import cluster, unread_records
-from flyq.health.checks.groups import group_lag
+from flyq.health.checks import queues, unread_records
+from flyq.health.checks.groups import lag as lag_of
 from flyq.health.codes import INFO, WARNING
 from flyq.health.facts import Facts
 from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetEntry, OffsetsPartition
@@ -111,9 +111,11 @@ class Site:
             consumer_groups=[it for it in trends if not it.jobs],
             group_partitions=await self.lag.reports(rows, set()),
         )
-        found = [*group_lag(facts), *cluster.queues(facts), *unread_records.information(facts)]
+        found = [*lag_of(facts), *queues.limits(facts), *unread_records.information(facts)]
         is_late = any(it.severity == WARNING or DATED_AHEAD in it.seen for it in found)
-        assert facts.reported_lags()[b"g"].late == is_late  # the overview agrees
+        assert facts.reported_lags[b"g"].late == is_late
+        of_overview = lag_of(replace(facts, lagging=[]))  # it has only the leaders' reports
+        assert [it.severity for it in of_overview] == [it.severity for it in lag_of(facts)]
         return [(it.severity, it.seen) for it in found]
 
     async def severities(self):
