@@ -66,6 +66,8 @@ def _reported(group: bytes, total: LagTotal) -> tuple[Finding, float]:
         observation = f"a job has waited {short_seconds(seconds)} for a worker"
         return Finding(codes.CONSUMER_LAG, subject, observation, "start more workers"), seconds
     observation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
+    if is_lagging(total.age.known):
+        observation += f" ({short_seconds(total.age.known)})"
     advice = "check members and partitions with flyq admin groups describe"
     return _late_group(group, total.age.known, observation, advice), total.age.known
 

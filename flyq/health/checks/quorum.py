@@ -13,7 +13,7 @@ from flyq.model.messages.cluster import DescribeClusterResponse
 from flyq.model.messages.core import TopicDescription, TopicInfo
 from flyq.model.names import is_internal
 from flyq.model.reports.limits import abbreviate
-from flyq.model.units import counted, number_list
+from flyq.model.units import counted
 
 MAX_RAFT_LAG = 10_000
 """Tolerated lag in Raft entries; a healthy follower is only a few behind."""
@@ -102,15 +102,18 @@ def _unresponsive_voters(
         yield Finding(codes.VOTER_MISSING, "raft", observation, advice)
     if down := [voter for voter in unresponsive if voter not in alive]:
         tolerated = len(voters) - len(down) - (len(voters) // 2 + 1)
-        registered = {broker.broker_id for broker in cluster.brokers}
-        observation = f"{_name_voters(down, voters)} did not respond"
-        if never_joined := [voter for voter in down if voter not in registered]:
-            observation += f" (broker {number_list(never_joined)} has never joined)"
         if tolerated < 0:
-            yield Finding(codes.QUORUM, "raft", f"{observation}: fewer than a majority are left", "start them")
-        else:
-            margin = "one more failure loses the quorum" if tolerated == 0 else f"{tolerated} more can fail"
-            yield Finding(codes.VOTER_MISSING, "raft", f"{observation}: {margin}", "start them")
+            observation = f"{_name_voters(down, voters)} did not respond: fewer than a majority are left"
+            yield Finding(codes.QUORUM, "raft", observation, "start them")
+            return
+        margin = "one more failure loses the quorum" if tolerated == 0 else f"{tolerated} more can fail"
+        registered = {broker.broker_id for broker in cluster.brokers}
+        if stopped := [voter for voter in down if voter in registered]:
+            observation = f"{_name_voters(stopped, voters)} did not respond: {margin}"
+            yield Finding(codes.VOTER_MISSING, "raft", observation, "start them")
+        for voter in sorted(set(down) - registered):
+            observation = f"the broker is a voter, but has never joined: {margin}"
+            yield Finding(codes.VOTER_MISSING, f"broker {voter}", observation, "start it")
 
 
 def _name_voters(brokers: Sequence[int], voters: Sequence[int]) -> str:

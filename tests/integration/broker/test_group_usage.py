@@ -29,7 +29,7 @@ def short_intervals(monkeypatch):
 
 async def problems(broker, code):
     health = json.loads(await page(broker.address, "/v1/cluster/health?lag=1"))
-    return {row["what"].removeprefix("group ") for row in health["reasons"] if row["code"] == code}
+    return {row["subject"]["name"] for row in health["reasons"] if row["code"] == code}
 
 
 async def test_only_a_stopped_service_is_late_and_misses_records(tmp_path):
@@ -123,7 +123,7 @@ async def test_what_lag_does_not_show_is_only_information(tmp_path):
     async def overview():
         health = json.loads(await page(broker.address, "/v1/cluster/health?lag=1"))
         assert [row for row in health["reasons"] if row["code"] == "consumer-lag"] == []
-        return {row["what"].removeprefix("group "): row["reason"] for row in health.get("notices", ())}
+        return {row["what"].partition(" ")[2]: row["reason"] for row in health.get("notices", ())}
 
     async def are_named():
         await producer.send_and_wait("t", b"v", partition=1)

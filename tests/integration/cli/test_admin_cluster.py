@@ -78,7 +78,9 @@ def test_a_broker_that_is_down_but_not_fenced_yet(brokers: AdminBrokers, admin_j
     brokers.down(3)
     found = admin_json("cluster", "health", code=10)
     assert found["healthy"] is False
-    [reason] = found["reasons"]
+    by_code = {reason["code"]: reason for reason in found["reasons"]}
+    assert by_code.keys() == {"broker-unreachable", "voter-missing"}
+    reason = by_code["broker-unreachable"]
     assert reason["what"] == "broker 3"
     assert reason["reason"].startswith("unreachable from here, but the cluster sees it alive: 127.0.0.1:")
 
@@ -101,7 +103,9 @@ def test_a_fenced_broker_and_its_impact(brokers: AdminBrokers, admin_json: Any, 
     brokers.down(3)
     brokers.metadata.fence(3)
     found = admin_json("cluster", "health", code=10)["reasons"]
-    assert found[0] == {
+    assert "voter-missing" in {reason["code"] for reason in found}
+    found = [reason for reason in found if reason["code"] != "voter-missing"]
+    assert {name: found[0][name] for name in ("what", "code", "runbook", "reason")} == {
         "what": "broker 3", "code": "broker-fenced", "runbook": "docs/runbook.md#broker-fenced",
         "reason": "the broker is fenced after missing heartbeats and leads no partitions",
     }  # fmt: skip

@@ -6,9 +6,9 @@ import pytest
 
 import flyq
 from flyq.cli.doctor.collector import collect
-from flyq.health.checks.groups import group_lag
 from flyq.host.clock import SystemClock
 from flyq.program.runtime import make_target
+from tests.support.cli.doctor import group_lag
 
 pytestmark = pytest.mark.slow
 

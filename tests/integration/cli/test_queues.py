@@ -160,8 +160,9 @@ async def test_a_queue_at_its_limit_is_a_warning(flyq, address, topic):
         assert "is new, and is catching up" in await page(address, "/v1/cluster/health?lag=1", "queue-limit")
         await page(address, "/metrics", f'flyq_queue_at_limit{{group="{topic}",partition="0",topic="{topic}"}} 1.0')
         findings = json.loads((await run("doctor", "--format=json")).out)["findings"]
-        severities = {found["code"]: found["severity"] for found in findings if topic in found["what"]}
-        assert severities == {"queue-limit": "warning", "consumer-lag": "info"}
+        [found] = [found for found in findings if topic in found["what"]]
+        assert (found["code"], found["severity"]) == ("queue-limit", "warning")
+        assert "also: is new, and is catching up" in found["seen"]
         for command in (("cluster", "health"), ("groups", "describe", topic)):
             result = await run("admin", *command)
             assert result.code == 0

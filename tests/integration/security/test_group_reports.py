@@ -1,5 +1,6 @@
 """The brokers' reports on a group need no permission on the cluster, and reveal nothing else."""
 
+import time
 from contextlib import aclosing
 
 import pytest
@@ -11,6 +12,7 @@ from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryR
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 from flyq.security.audit.log import Event
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -42,15 +44,22 @@ async def test_a_group_is_described_without_a_denial(secure, monkeypatch):
         assert (status, body["lag"], len(body["uncommitted"])) == (200, 1, 1)
 
 
-async def test_a_restricted_user_gets_the_verdicts_of_an_administrator(secure, monkeypatch):
+@pytest.fixture
+def short_intervals(monkeypatch):
     monkeypatch.setattr("flyq.model.reports.group_lag.GROUP_LATE_SECONDS", 0)
+    monkeypatch.setattr("flyq.broker.monitoring.history.TREND_MS", 50)
     monkeypatch.setattr("flyq.broker.monitoring.groups.lag.CACHE_SECONDS", 0)
+    monkeypatch.setattr("flyq.groups.usage.RESTART_MS", 0)
+
+
+async def test_a_restricted_user_gets_the_verdicts_of_an_administrator(short_intervals, secure):
     kinds = ResourceKind.TOPIC, ResourceKind.GROUP
     login = await secure.user("app", [Acl("User:app", Operation.DESCRIBE, it, "own-", prefix=True) for it in kinds])
     async with secure.connect() as admin, admin.producer() as producer:
         for topic in ("own-jobs", "own-records", "secret"):
             await admin.admin.create_topics([topic])
-            await producer.send_many(topic, [b"v"] * 5, timestamps=[1] * 5)
+            for _ in range(5):
+                await producer.send(topic, b"v", timestamp=int(time.time() - 3_600) * 1000)
             await producer.flush()
         async with admin.worker("own-jobs", group_id="own-queue") as worker:
             await (await anext(aiter(worker))).accept()
@@ -63,10 +72,15 @@ async def test_a_restricted_user_gets_the_verdicts_of_an_administrator(secure, m
 
     async def verdicts(token):
         _, _, body = await secure.http("/v1/cluster/health?lag=1&partial=1", f"Authorization: Bearer {token}")
-        return {it["what"]: it["severity"] for it in (*body["reasons"], *body["notices"])}
+        return {it["what"]: it["severity"] for it in (*body["reasons"], *body.get("notices", ()))}
 
     own = {"queue own-queue": "warning", "group own-once": "info"}
-    assert await verdicts(tokens[0]) == own | {"group own-elsewhere": "warning", "group secret": "warning"}
+    everything = own | {"group own-elsewhere": "warning", "group secret": "warning"}
+
+    async def is_judged():
+        return await verdicts(tokens[0]) == everything
+
+    await until(is_judged, details=lambda: verdicts(tokens[0]))
     assert await verdicts(tokens[1]) == own
     async with aclosing(await secure.open(login)) as connection:
         request = DescribeHistoryRequest(0, False, False, groups=True, dead_letters=True, group_partitions=True)

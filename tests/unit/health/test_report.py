@@ -41,7 +41,7 @@ def test_a_group_is_never_both_a_problem_and_a_notice(view):
     listings = [GroupListing(it.group, members=1, partitions=it.partitions) for it in trends]
     _, [problem], [notice] = report(Facts(groups=listings, consumer_groups=trends), view)
     assert (problem.what, notice.what) == ("group both", "group harmless")
-    assert problem.seen.startswith("more than 5 minutes behind; also: has unread records in dropped")
+    assert problem.seen.startswith("more than 5 minutes behind (15 m 0 s); also: has unread records in dropped")
 
 
 @pytest.mark.parametrize("view", [CLUSTER, APPLICATIONS, DOCTOR])

@@ -62,7 +62,7 @@ def test_different_advice_names_its_groups() -> None:
 
 @pytest.mark.parametrize(
     ("lag_ms", "statuses", "expected"),
-    [(900_000, {}, ["g is more than 5 minutes behind"]), (1_000, {}, []), (900_000, {"t": "used-once"}, [])],
+    [(900_000, {}, ["g is more than 5 minutes behind (15 m 0 s)"]), (1_000, {}, []), (900_000, {"t": "used-once"}, [])],
 )
 def test_leaders_judge_the_lag_in_a_topic_that_may_not_be_read(
     lag_ms: int, statuses: dict[str, str], expected: list[str]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from flyq.health.checks.cluster import partitions
 
 from flyq.broker.monitoring.describe_broker import latency
 from flyq.broker.monitoring.recent_metrics import RecentHistogram
