@@ -80,7 +80,7 @@ async def full_disk(cluster, admin):
 
 async def even_voters(cluster, admin):
     await cluster.make_raft_leader(cluster.nodes[1])
-    await admin.set_voters([1, 2])
+    await admin.set_voters([1, 2], allow_even=True)
     return ("even-voters",)
 
 

@@ -141,7 +141,8 @@ async def test_many_late_groups_are_named(cluster, browser):
     await dashboard.show(browser, cluster, "groups", "Groups")
     text = await browser.evaluate("""import('/ui/health.js').then(({ Reasons }) => {
         const list = new Reasons();
-        const reasons = [...'abcdefghijkl'].map((id) => ({ code: 'lag', what: `group ${id}`, reason: 'late' }));
+        const reasons = [...'abcdefghijkl'].map((id) => ({ code: 'lag', what: `group ${id}`, reason: 'late',
+            subject: { kind: 'group', name: id } }));
         list.set({ reasons, counts: { 'lag': 30 } });
         return list.node.textContent;
     })""")
@@ -152,7 +153,8 @@ async def test_schedules_without_a_worker_link_to_their_topic(cluster, browser):
     await dashboard.show(browser, cluster, "groups", "Groups")
     link = await browser.evaluate("""import('/ui/health.js').then(({ Notices }) => {
         const list = new Notices();
-        list.set([{ code: 'consumer-lag', what: 'topic flyq-schedules-t', reason: 'no worker' }]);
+        list.set([{ code: 'consumer-lag', what: 'topic flyq-schedules-t', reason: 'no worker',
+            subject: { kind: 'topic', name: 'flyq-schedules-t' } }]);
         return list.node.querySelector('a').hash;
     })""")
     assert link == "#/topics/flyq-schedules-t"
