@@ -85,7 +85,7 @@ async def even_voters(cluster, admin):
 
 
 async def demoted_broker(cluster, admin):
-    assert (await command(cluster, "admin", "brokers", "demote", "3", "--yes"))[0] == 0
+    assert (await command(cluster, "admin", "brokers", "demote", "3"))[0] == 0
     return ("broker-demoted",)
 
 
