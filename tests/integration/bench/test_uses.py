@@ -6,15 +6,13 @@ import pytest
 
 from bench.uses.__main__ import HEADER, ROWS, measure
 
-WITH_SCHEMAS = ("send-", "consume-", "produce-")
+RUN_IN_CI = ("outbox", "describe", "polars")
+"""Each row starts a broker, so the others run nightly."""
 
 
 @pytest.mark.parametrize(
     "name",
-    [
-        pytest.param(name, marks=pytest.mark.heavy if name.startswith(WITH_SCHEMAS) else pytest.mark.slow)
-        for name in ROWS
-    ],
+    [pytest.param(name, marks=pytest.mark.slow if name in RUN_IN_CI else pytest.mark.heavy) for name in ROWS],
 )
 async def test_the_row_is_measured(name, tmp_path):
     row = dict(zip(HEADER, await measure(name, Namespace(scale=0.001, turns=1), tmp_path), strict=True))
