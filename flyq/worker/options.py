@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
@@ -61,6 +61,7 @@ class WorkerOptions(NamedTuple):
     rate: Rate | None = None
     batching: Batching | None = None
     outage_on: tuple[str, ...] = ()
+    loop: Literal["uvloop", "asyncio"] = "uvloop"
 
     def retry(self, on: tuple[type[Exception], ...], outage_on: tuple[type[Exception], ...]) -> Retry:
         """Return the policy, given the classes that `retry_on` and `outage_on` name."""

@@ -26,6 +26,7 @@ from flyq.client.producer.exit_status import report_losses
 from flyq.host.children.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.clock import boot_time
 from flyq.host.concurrency.daemon_executor import DaemonExecutor
+from flyq.host.concurrency.threads import new_event_loop
 from flyq.host.console.hangup import has_terminal, treat_hangup_as_sigterm
 from flyq.host.console.last_flush import FLUSH_FAILED
 from flyq.host.console.signals import SignalHandler
@@ -103,7 +104,8 @@ class WorkerProcess:
 
     def run_loop(self, main: Coroutine[Any, Any, T]) -> T:
         """Run the coroutine that awaits `run`."""
-        with closing(main), asyncio.Runner(loop_factory=loop_factory()) as runner, self._lifespan(runner.get_loop()):
+        new_loop = new_event_loop if self._options.loop == "asyncio" else loop_factory()
+        with closing(main), asyncio.Runner(loop_factory=new_loop) as runner, self._lifespan(runner.get_loop()):
             task, pid = runner.get_loop().create_task(main), os.getpid()
             while not task.done():
                 try:
