@@ -120,7 +120,6 @@ class Handoff:
         counter: _Counter = self._own_counter()
         size: raw.i64 = record._space()
         entries: list[Any] = self._entries
-        entry = (record,)
         record.caller = callers.current_caller()
         while True:
             put_bytes: raw.i64 = counter.total
@@ -130,11 +129,11 @@ class Handoff:
                 raise ClientClosed("the producer is closed")
             if spare < 0 < buffered:  # the producer reports a record that is larger than the whole buffer
                 return False
-            # No call from the check for `closed` to the append.
+            # No call from the check for `closed` until the append.
             if buffer is None or counter.total - put_bytes <= (spare if spare > 0 else 0):
                 counter.total += size
                 record.waits = waits
-                entries += entry
+                entries.append(record)
                 break
         period = self._idle_period
         if period is not self._woken_period:

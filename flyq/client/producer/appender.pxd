@@ -2,7 +2,7 @@ cimport cython
 
 from flyq.client.producer cimport callers, checked_record
 from flyq.client.producer.buffer cimport Buffer
-from flyq.client.producer.checked_record cimport CheckedRecord
+from flyq.client.producer.checked_record cimport CheckedRecord, ItemFields
 from flyq.client.producer.columns cimport RecordColumns
 from flyq.client.producer.routing cimport Router
 from flyq.host cimport raw

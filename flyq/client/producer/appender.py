@@ -12,7 +12,7 @@ from flyq.client.producer import callers, checked_record
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.buffer import Buffer
-from flyq.client.producer.checked_record import CheckedRecord
+from flyq.client.producer.checked_record import CheckedRecord, ItemFields
 from flyq.client.producer.columns import RecordColumns
 from flyq.client.producer.routing import Router
 from flyq.host import raw
@@ -82,13 +82,12 @@ class Appender:
     ) -> None:
         """Append `items[len(batches):]` of `send_many` until one is not accepted. Add the batch and index of each."""
         record: CheckedRecord = CheckedRecord.__new__(CheckedRecord)
+        item: ItemFields = ItemFields.__new__(ItemFields)
         caller = callers.current_caller()
         while len(batches) < len(items):
             try:
-                name, value, key, headers, _, timestamp = checked_record.fields_of(
-                    topic.name, items[len(batches)], partition
-                )
-                record._fill(name, value, key, headers, partition, timestamp, now_ms)
+                item._read(items[len(batches)])
+                record._fill(topic.name, item.value, item.key, item.headers, partition, item.timestamp, now_ms)
                 record.caller = caller
                 batch: RecordColumns = self._buffer._append(topic, record, record.timestamp, self._open_batch)
             except APPLICATION_ERRORS:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from asyncio import _get_running_loop
 from contextvars import ContextVar, copy_context
 from typing import Any, TypeAlias
 from weakref import ref
@@ -24,14 +25,15 @@ def current_caller() -> Any:
     global _latest_context, _latest_caller
     if raw.is_marked_context(_latest_context):
         return _latest_caller
-    caller = acting_for.get() or ref(current_task() or threading.current_thread())
-    copy_context()  # a thread has no context until it uses one
-    context = raw.context_mark()
+    caller = raw.context_value(acting_for) or ref(current_task() or threading.current_thread())
+    if (context := raw.context_mark()) is None:
+        copy_context()  # a thread has no context until it uses one
+        context = raw.context_mark()
     _latest_context, _latest_caller = context, caller
     return caller
 
 
 def current_task() -> Any:
     """Return the running `asyncio.Task`, or None."""
-    loop = asyncio._get_running_loop()
+    loop = _get_running_loop()
     return None if loop is None else asyncio.current_task(loop)

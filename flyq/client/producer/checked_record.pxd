@@ -6,6 +6,7 @@ cdef raw.i64 _PER_RECORD, _MAX_HEADERS, _PER_HEADER_LIST, _PER_HEADER, _FEW_HEAD
 cdef bytes _NULL
 cdef list _SHORT_ARRAY_HEADS, _SHORT_TEXT_HEADS, _SHORT_BYTES_HEADS
 cdef dict _header_names
+cdef object Deferred, Message
 
 cpdef check_send_timestamp(timestamp)
 cdef raw.i64 _length(item, str role) except -1
@@ -14,9 +15,12 @@ cdef raw.i64 _length(item, str role) except -1
 @cython.final
 @cython.no_gc
 cdef class _HeaderName:
+    cdef object name
     cdef bytes start
     cdef raw.i64 size
 
+
+cdef _HeaderName _latest_name
 
 cdef _HeaderName _header_name(name)
 
@@ -34,6 +38,15 @@ cdef class CheckedRecord:
     cdef int _encode_headers(self, headers) except -1
     @cython.final
     cdef bytes _with_header(self, bytes entry, name, value)
+
+
+@cython.final
+@cython.no_gc
+cdef class ItemFields:
+    cdef object value, key, headers, timestamp
+
+    cdef int _read(self, item) except -1
+    cdef inline int _set(self, value, key, headers, timestamp) except -1
 
 
 cpdef CheckedRecord check_record(tuple fields, raw.i64 now_ms)

@@ -57,9 +57,10 @@ def _length(item: Any, role: str) -> raw.i64:
 class _HeaderName:
     """`start` is the encoded header up to its value, and `size` what the header adds to a record without its value."""
 
-    __slots__ = ("size", "start")
+    __slots__ = ("name", "size", "start")
 
     def __init__(self, name: str) -> None:
+        self.name = name
         text: bytes = name.encode()
         self.size = _PER_HEADER + len(text)
         head: bytes = _SHORT_TEXT_HEADS[len(text)] if len(text) < 64 else item_head(_TEXT, len(text))
@@ -67,16 +68,23 @@ class _HeaderName:
 
 
 _header_names: dict[str, _HeaderName] = {}
+_latest_name = _HeaderName("")
+"""Consecutive records often have the same single header."""
 
 
 def _header_name(name: Any) -> _HeaderName:
+    global _latest_name
+    known: _HeaderName | None = _latest_name
+    if known is not None and known.name is name:
+        return known
     if type(name) is not str:
         raise InvalidRecord(f"a name in headers must be a str, not {type(name).__name__}")
-    known: _HeaderName | None = _header_names.get(name)
+    known = _header_names.get(name)
     if known is None:
         known = _HeaderName(name)
         if known.size < 256 and len(_header_names) < 1000:
             _header_names[name] = known
+    _latest_name = known
     return known
 
 
@@ -192,18 +200,31 @@ def check_record(fields: Record, now_ms: raw.i64) -> CheckedRecord:
     return record
 
 
+class ItemFields:
+    """The fields of an item of `send_many`. A loop reuses one object, because a tuple for each item would be slower."""
+
+    __slots__ = ("headers", "key", "timestamp", "value")
+
+    def _read(self, item: Any) -> None:
+        """Take the fields of an item in any accepted form. Raises `InvalidRecord`."""
+        if type(item) is bytes or item is None or type(item) is Deferred:
+            self._set(item, None, None, None)
+        elif isinstance(item, tuple) and 2 <= len(item) <= 3:
+            self._set(item[1], item[0], item[2] if len(item) == 3 else None, None)
+        elif isinstance(item, Message):
+            self._set(item.value, item.key, item.headers, item.timestamp)
+        elif isinstance(item, InvalidRecord):  # stands for a record whose serializer failed
+            raise item
+        else:
+            forms = "bytes, a (key, value) or (key, value, headers) tuple or a Message"
+            raise InvalidRecord(f"a record must be {forms}, not {type(item).__name__}")
+
+    def _set(self, value: Any, key: Any, headers: Any, timestamp: Any) -> None:
+        self.value, self.key, self.headers, self.timestamp = value, key, headers, timestamp
+
+
 def fields_of(topic: Any, item: Any, partition: Any) -> Record:
     """Convert an item of `send_many`, in any accepted form, to the arguments of a send. Raises `InvalidRecord`."""
-    if type(item) is bytes or item is None:
-        return topic, item, None, None, partition, None
-    if isinstance(item, tuple) and 2 <= len(item) <= 3:
-        return topic, item[1], item[0], item[2] if len(item) == 3 else None, partition, None
-    if isinstance(item, Message):
-        return topic, item.value, item.key, item.headers, partition, item.timestamp
-    if type(item) is Deferred:
-        return topic, item, None, None, partition, None
-    if isinstance(item, InvalidRecord):  # stands for a record whose serializer failed
-        raise item
-    raise InvalidRecord(
-        f"a record must be bytes, a (key, value) or (key, value, headers) tuple or a Message, not {type(item).__name__}"
-    )
+    fields: ItemFields = ItemFields.__new__(ItemFields)
+    fields._read(item)
+    return topic, fields.value, fields.key, fields.headers, partition, fields.timestamp
