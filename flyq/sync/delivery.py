@@ -6,6 +6,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 from numbers import Real
+from operator import attrgetter
 from typing import Protocol, TypeAlias
 
 import msgspec
@@ -43,9 +44,9 @@ class Delivery(msgspec.Struct, gc=False, eq=False):
 
     __repr__ = object.__repr__
 
-    @property
-    def _inner(self) -> batch.Delivery | None:
-        return self._record.inner
+    # A run reads these for each record, so they make no Python call.
+    _inner = property(attrgetter("_record.inner"))
+    _batch = property(attrgetter("_record.batch"))
 
     @property
     def done(self) -> bool:

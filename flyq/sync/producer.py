@@ -352,6 +352,11 @@ class Producer(Generic[K, V]):
         return self._closed or self._client._closed or (self._writer is not None and self._writer.is_closed)
 
     @property
+    def _buffer(self) -> Inbox | Producer[K, V]:
+        """Has `buffered_bytes`. An inbox is much faster, because it does not check for a fork."""
+        return self if (writer := self._own_writer) is None else writer._inbox
+
+    @property
     def buffered_bytes(self) -> int:
         """The size of the undelivered records."""
         return 0 if (writer := self._own_writer) is None else writer._inbox.buffered_bytes

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
-from flyq.client.producer.batch import EMPTY_SIZE, Delivery
+from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.checked_record import CheckedRecord
 from flyq.host import raw
 
@@ -58,6 +58,13 @@ class QueuedRecord(CheckedRecord):
         """The asyncio producer's delivery, once the record has left the inbox. Most records never need one."""
         if (outcome := self._outcome) is not None and self._index >= 0:
             return Delivery(outcome, self._index)
+        return outcome  # type: ignore[no-any-return]
+
+    @property
+    def batch(self) -> Batch | None:
+        """The batch of `inner`."""
+        if (outcome := self._outcome) is not None and self._index < 0:
+            return outcome._batch  # type: ignore[no-any-return]
         return outcome  # type: ignore[no-any-return]
 
     def _place(self, outcome: Any, index: raw.i64) -> None:

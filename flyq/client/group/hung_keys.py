@@ -17,7 +17,7 @@ class HungKeys:
             the scheduler.
     """
 
-    def __init__(self, scheduler: KeyedScheduler[Item], suspended: Collection[Item]) -> None:
+    def __init__(self, scheduler: KeyedScheduler, suspended: Collection[Item]) -> None:
         self.records: dict[Hashable, ConsumerRecord] = {}
         self._scheduler = scheduler
         self._suspended = suspended

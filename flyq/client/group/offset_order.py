@@ -15,7 +15,7 @@ from flyq.client.group.item import Item
 from flyq.client.group.scheduler import KeyedScheduler
 
 
-class OffsetOrderScheduler(KeyedScheduler[Item]):
+class OffsetOrderScheduler(KeyedScheduler):
     """Partitions take turns, and each starts its oldest record whose key is free."""
 
     def __init__(self, concurrency: int) -> None:

@@ -1,9 +1,8 @@
 from flyq.client.group.commit_tracker cimport CommitTracker
 from flyq.client.handlers.call cimport Call, Series, is_context_unchanged
+from flyq.client.handlers.sends cimport shrink_last
 from flyq.client.handlers.window cimport Window
 from flyq.host cimport raw
-
-cdef object ref
 
 
 cdef class PassSeries(Series):
@@ -20,6 +19,6 @@ cdef class PassSeries(Series):
 
     cpdef bint advance(self, Call call) except -1
     cpdef keep(self, Call call)
-    cdef object _take_sends(self, Call call)
+    cdef _keep_sends(self, Call call)
     cdef bint _start(self, Call call) except -1
     cdef bint _may_start(self, double now) except -1

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Callable, Hashable
 from contextvars import Context
 from typing import Any
-from weakref import ref
 
 from flyq.client.group.backlog import Polled
 from flyq.client.group.item import Item
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.unconfirmed import Source, UnconfirmedRecords
 from flyq.client.handlers.call import Call, Series, is_context_unchanged
+from flyq.client.handlers.sends import shrink_last
 from flyq.client.records import ConsumerRecord
 from flyq.host import raw
 from flyq.host.clock import BOOT_CLOCK
@@ -33,7 +33,7 @@ class PassSeries(Series):
     def __init__(
         self,
         polled: Polled,
-        scheduler: KeyedScheduler[Item],
+        scheduler: KeyedScheduler,
         order_key: Callable[[ConsumerRecord], Hashable],
         membership: Any,
         deadline: float,
@@ -61,13 +61,13 @@ class PassSeries(Series):
         self._is_closed = False
         self._owned.running_count += 1  # stands for all of its records until `close`
 
-    def defer_to(self, unconfirmed: UnconfirmedRecords, needs_durations: bool) -> None:
+    def defer_to(self, unconfirmed: UnconfirmedRecords) -> None:
         """Leave the sends of the attempts to `unconfirmed`."""
         returned = unconfirmed.open(Source(self._owned, self._tracker))
         self._defers = True
         self._unconfirmed_records, self._unconfirmed_sends = returned.items, returned.sends
         self._window, self._buffer = unconfirmed.window, unconfirmed.buffer
-        self._needs_durations = needs_durations
+        self._needs_durations = unconfirmed.needs_durations
 
     def new_call(self, attempt_limit: int) -> Call | None:
         """Return the first attempt at the next record, or None if the series has ended."""
@@ -92,7 +92,7 @@ class PassSeries(Series):
             return
         record = call.record
         if call.is_unconfirmed:
-            self._unconfirmed_sends.append(self._take_sends(call))
+            self._keep_sends(call)
             self._unconfirmed_records.append(record)
             self._window.used += 1
             self._deferred_count += 1
@@ -105,15 +105,11 @@ class PassSeries(Series):
         if self._tracker is not self._owned.tracker or self._cancelling() or not is_context_unchanged(context):
             self.is_open = False
 
-    def _take_sends(self, call: Call) -> Any:
-        """A delivery costs the garbage collector less than its sends, which matter only if a task still has them."""
-        sends: Any = call.sends
-        if self._needs_durations or (delivery := sends.only_delivery()) is None:
-            return sends
-        reference = ref(sends)
-        call.sends = sends = None
-        sends = reference()  # keeping them is always correct, so it does not matter when they are freed
-        return delivery if sends is None else sends
+    def _keep_sends(self, call: Call) -> None:
+        self._unconfirmed_sends.append(call.sends)  # type: ignore[arg-type]
+        if not self._needs_durations:
+            call.sends = None
+            shrink_last(self._unconfirmed_sends)
 
     def _start(self, call: Call) -> bool:
         """Give the call the next record whose key is free, and queue the records before that."""

@@ -4,9 +4,20 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
-T = TypeVar("T")
+from flyq.client.group.item import Item
+from flyq.client.records import ConsumerRecord
+
+
+def by_key(record: ConsumerRecord) -> Hashable:
+    """Return the ordering key with `ordering="key"`. Records without a key need no order."""
+    key = record.key
+    return record.topic, record.partition, record.offset if key is None else key
+
+
+def by_partition(record: ConsumerRecord) -> Hashable:
+    return record.topic, record.partition
 
 
 class ReadyKeys(Protocol):
@@ -16,12 +27,12 @@ class ReadyKeys(Protocol):
     def popleft(self) -> Hashable: ...
 
 
-class KeyedScheduler(Generic[T]):
+class KeyedScheduler:
     """Runs at most `concurrency` items at a time, taking keys round-robin."""
 
     def __init__(self, concurrency: int) -> None:
         self._concurrency = concurrency
-        self._queues: dict[Hashable, deque[T] | None] = {}
+        self._queues: dict[Hashable, deque[Item] | None] = {}
         """An occupied key has None until an item is added, because a deque is slow to create."""
         self._ready: ReadyKeys = deque()
         self._running_keys: set[Hashable] = set()
@@ -43,7 +54,7 @@ class KeyedScheduler(Generic[T]):
     def has_waiting(self, order_key: Hashable) -> bool:
         return bool(self._queues[order_key])
 
-    def queued(self) -> Iterable[T]:
+    def queued(self) -> Iterable[Item]:
         return (item for queue in self._queues.values() for item in queue or ())
 
     def release_slot(self, order_key: Hashable) -> None:
@@ -62,7 +73,7 @@ class KeyedScheduler(Generic[T]):
         self._queues[new_key] = None
         self._running_keys.add(new_key)
 
-    def take_waiting(self, order_key: Hashable, may_take: Callable[[T], bool]) -> list[T]:
+    def take_waiting(self, order_key: Hashable, may_take: Callable[[Item], bool]) -> list[Item]:
         """Remove the items behind the key's running item, if all of them may be taken."""
         if not (queue := self._queues[order_key]) or not all(map(may_take, queue)):
             return []
@@ -70,12 +81,12 @@ class KeyedScheduler(Generic[T]):
         self.waiting -= len(queue)
         return list(queue)
 
-    def peek_after(self, order_key: Hashable) -> T | None:
+    def peek_after(self, order_key: Hashable) -> Item | None:
         """Return the item that `take` would give if the key's running item were done. Keys must take turns."""
         queue = self._queues[self._ready[0] if self._ready else order_key]  # type: ignore[index]
         return queue[0] if queue else None
 
-    def add(self, order_key: Hashable, item: T) -> None:
+    def add(self, order_key: Hashable, item: Item) -> None:
         if order_key in self._queues:
             self._queue(order_key).append(item)
         else:
@@ -83,19 +94,19 @@ class KeyedScheduler(Generic[T]):
             self._ready.append(order_key)
         self.waiting += 1
 
-    def add_next(self, order_key: Hashable, items: list[T]) -> None:
+    def add_next(self, order_key: Hashable, items: list[Item]) -> None:
         """Queue items before the key's other queued items, and behind its running one."""
         if order_key not in self._queues:
             self._ready.append(order_key)
         self._queue(order_key).extendleft(reversed(items))
         self.waiting += len(items)
 
-    def _queue(self, order_key: Hashable) -> deque[T]:
+    def _queue(self, order_key: Hashable) -> deque[Item]:
         if (queue := self._queues.get(order_key)) is None:
             queue = self._queues[order_key] = deque()
         return queue
 
-    def take(self) -> tuple[Hashable, T] | None:
+    def take(self) -> tuple[Hashable, Item] | None:
         """Return the next item that may start, with its key, or None."""
         if len(self._running_keys) >= self._concurrency or not self._ready:
             return None
@@ -106,7 +117,7 @@ class KeyedScheduler(Generic[T]):
         assert queue is not None
         return order_key, queue.popleft()
 
-    def put_back(self, order_key: Hashable, item: T) -> None:
+    def put_back(self, order_key: Hashable, item: Item) -> None:
         """Undo `take` for an item that could not be started: put the item back at the front of its key's queue."""
         self._queue(order_key).appendleft(item)
         self.waiting += 1

@@ -18,6 +18,7 @@ from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
 from flyq.client.group.unconfirmed import ReturnedRecords, Source, UnconfirmedRecords
 from flyq.client.handlers.call import Call, Series
+from flyq.client.handlers.sends import shrink_last
 from flyq.client.handlers.unconfirmed import Returned
 from flyq.client.records import ConsumerRecord
 from flyq.host import raw
@@ -29,7 +30,7 @@ class SharedWithThreads(NamedTuple):
 
     lock: threading.RLock
     backlog: deque[Polled]
-    scheduler: KeyedScheduler[Item]
+    scheduler: KeyedScheduler
     pauses: Pauses
     unconfirmed: UnconfirmedRecords | None
     lengths: CallLengths
@@ -43,11 +44,17 @@ class ThreadSeries(Series):
         has_withdrawn_start: Whether a record has counted as running for a moment, although it did not start.
     """
 
-    def __init__(
+    def attach(
         self, shared: SharedWithThreads, session: GroupSession, order_key: Callable[[ConsumerRecord], Hashable]
     ) -> None:
+        """Complete the object. Its runner needs `advance` before it has the shared parts."""
         self.has_withdrawn_start = False
-        self._lock, self._backlog, self._scheduler, self._pauses, self._unconfirmed, self._lengths, stopping = shared
+        lock, self._backlog, self._scheduler, pauses, self._unconfirmed, self._lengths, stopping = shared
+        self._acquire, self._release = lock.acquire, lock.release
+        self._paused = pauses.partitions
+        if shared.unconfirmed is not None:
+            self._window = shared.unconfirmed.window
+            self._needs_durations = shared.unconfirmed.needs_durations
         self._is_stopping = stopping.is_set
         self._busy_keys = shared.scheduler.keys
         self._may_deliver = session.may_deliver
@@ -55,6 +62,7 @@ class ThreadSeries(Series):
         self._clock = BOOT_CLOCK
         self._succeeded: list[ReturnedRecords] = []
         self._succeeded_count = 0
+        self._latest_tracker: CommitTracker | None = None  # that of the last entry in `_succeeded`
 
     def take_succeeded(self) -> list[ReturnedRecords]:
         succeeded, self._succeeded, self._succeeded_count = self._succeeded, [], 0
@@ -76,15 +84,14 @@ class ThreadSeries(Series):
         """If this returns False, the call's success is not kept, but left to the event loop."""
         now: float = raw.clock_seconds(self._clock)
         # Waiting for the lock could deadlock, because the loop may want `call.lock`.
-        if not self._lock.acquire(False):
+        if not self._acquire(False):
             return False
         try:
             self._lengths.add(now - call.started)
             item = call.item
             if item.attempts != 1 or self._is_stopping():
                 return False
-            unconfirmed = self._unconfirmed
-            if unconfirmed is not None and not (call.may_defer and unconfirmed.has_room(self._succeeded_count + 1)):
+            if self._unconfirmed is not None and not (call.may_defer and self._has_room(self._unconfirmed.buffer)):
                 return False
             owned, tracker, record = item.owned, item.tracker, item.record
             if not self._start_following(item):
@@ -93,31 +100,35 @@ class ThreadSeries(Series):
             call.record, call.started = item.record, now
             return True
         finally:
-            self._lock.release()
+            self._release()
+
+    def _has_room(self, buffer: Any) -> bool:
+        return self._window.has_room(self._succeeded_count + 1, buffer.buffered_bytes)
 
     def _start_following(self, item: Item) -> bool:
         """Do as `Runner._free_key` for the item, and as `Runner._start_queued` for the record that it then holds."""
-        scheduler, own_key = self._scheduler, self._order_key(item.record)
-        if scheduler.waiting and (queued := scheduler.peek_after(own_key)) is not None:
+        own_key = self._order_key(item.record)
+        if self._scheduler.waiting and (queued := self._scheduler.peek_after(own_key)) is not None:
             if queued.attempts or not self._start(item, queued.owned, queued.tracker, queued.record):
                 return False
-            scheduler.done(own_key)
-            scheduler.take()
+            self._scheduler.done(own_key)
+            self._scheduler.take()
             return True
         if (order_key := self.next_free_key(own_key)) is None:
             return False
         polled = self._backlog[0]
-        if not self._start(item, polled.owned, polled.tracker, polled.records[0]):
+        records = polled.records
+        if not self._start(item, polled.owned, polled.tracker, records[0]):
             return False
-        polled.records.popleft()
-        scheduler.move(own_key, order_key)
+        records.popleft()
+        self._scheduler.move(own_key, order_key)
         return True
 
     def _start(self, item: Item, owned: AssignedPartition, tracker: CommitTracker, record: ConsumerRecord) -> bool:
         """Put the record into the item, or change nothing and return False if it may not start."""
         owned.running_count += 1  # before the checks, because a revocation does not take the lock
         # The loop learns of a pause in a handler's thread only later.
-        is_paused = owned in self._pauses.partitions or (owned.state is not None and owned.state.paused)
+        is_paused = owned in self._paused or ((state := owned.state) is not None and state.paused)
         if is_paused or tracker is not owned.tracker or not self._may_deliver(owned):
             owned.running_count -= 1
             self.has_withdrawn_start = True
@@ -128,9 +139,12 @@ class ThreadSeries(Series):
         return True
 
     def _keep(self, owned: AssignedPartition, tracker: CommitTracker, record: ConsumerRecord, sends: Any) -> None:
-        if not self._succeeded or self._succeeded[-1].source.tracker is not tracker:
-            self._succeeded.append(Returned(Source(owned, tracker)))
-        returned = self._succeeded[-1]
-        returned.items.append(record)
-        returned.sends.append(sends)
+        if not self._succeeded or self._latest_tracker is not tracker:
+            returned: ReturnedRecords = Returned(Source(owned, tracker))
+            self._succeeded.append(returned)
+            self._latest_tracker, self._latest_records, self._latest_sends = tracker, returned.items, returned.sends
+        elif sends is not None and not self._needs_durations:
+            shrink_last(self._latest_sends)  # the new sends cannot shrink yet, because their call still has them
+        self._latest_records.append(record)
+        self._latest_sends.append(sends)
         self._succeeded_count += 1

@@ -17,11 +17,13 @@ from flyq.client.group.call_lengths import CallLengths
 from flyq.client.group.item import Item
 from flyq.client.group.runner import RunnerInputs
 from flyq.client.group.thread_series import SharedWithThreads, ThreadSeries
-from flyq.client.handlers.call import Call
 from flyq.client.handlers.thread_caller import decodes_in_own_threads
+from flyq.host.clock import thread_time
 
 _REVIEW_SECONDS = 0.005
 """How long records wait for further threads if a call blocks after many short ones."""
+_MAX_BUSY_REVIEWS = 3
+"""A busy event loop holds the GIL, so that short calls do not return either. Up to this many reviews allow for that."""
 
 
 class ThreadRunner(BacklogRunner):
@@ -29,13 +31,15 @@ class ThreadRunner(BacklogRunner):
 
     def __init__(self, inputs: RunnerInputs) -> None:
         may_continue = inputs.settings.deserializer is None or decodes_in_own_threads(inputs.settings)
-        super().__init__(inputs, self._take_next if may_continue else None)
+        self._series = ThreadSeries()
+        super().__init__(inputs, self._series.advance if may_continue else None)
         self._lengths = CallLengths()
         shared = SharedWithThreads(
             self._lock, self._backlog, self._scheduler, self._pauses, self._unconfirmed, self._lengths, self._stopping
         )
-        self._series = ThreadSeries(shared, self._session, self._order_key)
+        self._series.attach(shared, self._session, self._order_key)
         self._review_timer: asyncio.TimerHandle | None = None
+        self._reviews_without_return = 0
 
     def _abort(self) -> None:
         self.attempts.abandon_all()  # no thread takes another record after this
@@ -76,12 +80,16 @@ class ThreadRunner(BacklogRunner):
         if not self._scheduler.running_count or not self._lengths.are_short():
             return True
         if self._review_timer is None:
-            self._review_timer = self._loop.call_later(_REVIEW_SECONDS, self._review, self._lengths.total)
+            self._review_timer = self._loop.call_later(
+                _REVIEW_SECONDS, self._review, self._lengths.total, thread_time()
+            )
         return False
 
-    def _review(self, total: int) -> None:
+    def _review(self, total: int, loop_seconds: float) -> None:
         self._review_timer = None
-        if self._lengths.total == total and self._scheduler.running_count:
+        self._reviews_without_return = self._reviews_without_return + 1 if self._lengths.total == total else 0
+        was_busy = thread_time() - loop_seconds > _REVIEW_SECONDS / 2
+        if self._scheduler.running_count and self._reviews_without_return > (_MAX_BUSY_REVIEWS if was_busy else 0):
             self._lengths.note_blocked()
         self._dispatch()
 
@@ -92,6 +100,3 @@ class ThreadRunner(BacklogRunner):
         owned, tracker, records = self._backlog[0]
         self._scheduler.add(order_key, Item(owned, tracker, records.popleft()))
         return True
-
-    def _take_next(self, call: Call) -> bool:
-        return self._series.advance(call)

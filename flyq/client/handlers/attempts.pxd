@@ -1,6 +1,6 @@
 from flyq.client.handlers.call cimport Call, Series
 
-cdef object CoroutineType, REPLAY_HEADER, TrackedSends
+cdef object CoroutineType, REPLAY_HEADER, TrackedSends, nullcontext
 
 
 cdef class Attempts:

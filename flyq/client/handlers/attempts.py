@@ -225,7 +225,7 @@ class Attempts:
         if self._on_call is not None:
             now = boot_time()
             for sends, record in zip(stored, records, strict=False):
-                assert type(sends) is TrackedSends  # a supervised run keeps them whole
+                assert type(sends) is TrackedSends  # see `UnconfirmedAttempts.needs_durations`
                 self._on_call(record.topic, True, now - sends.started)
 
     async def confirm(self, call: Call) -> Failure | None:
@@ -285,8 +285,7 @@ class Attempts:
         If the call has sends, `take_next` must keep them as an unconfirmed attempt.
         """
         assert self._take_next is not None
-        topic = call.record.topic
-        started = call.started
+        record, started = call.record, call.started
         with call.lock:
             if call.is_abandoned or call.lost_output is not None or self.hung or not self._take_next(call):
                 return False
@@ -294,7 +293,7 @@ class Attempts:
             if call.sends is not None:
                 call.sends = TrackedSends(self._tracked_producer, True, call.started)
         if self._on_call is not None and call.sends is None:
-            self._on_call(topic, True, call.started - started)
+            self._on_call(record.topic, True, call.started - started)
         return not self.is_for_other_groups(call.record)
 
     # -- the time limit --------------------------------------------------------------------------------------

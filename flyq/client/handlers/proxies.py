@@ -29,6 +29,8 @@ class _Sends(Protocol):
 
     def call(self, send: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any: ...
 
+    def send_record(self, topic: Any, value: Any, key: Any, headers: Any, partition: Any, timestamp: Any) -> Any: ...
+
     def expect(self, send: Any, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Coroutine[Any, Any, Any]: ...
 
     def expect_record(self, record: Record) -> Coroutine[Any, Any, Any]: ...
@@ -92,8 +94,17 @@ class TrackedProducer(_Proxy):
 class BlockingTrackedProducer(_Proxy):
     """Stands for a `flyq.sync.Producer`."""
 
-    def send(self, *args: Any, **kwargs: Any) -> Any:
-        return self._sends.call(self._producer.send, args, kwargs)
+    def send(
+        self,
+        topic: str,
+        value: Any = None,
+        *,
+        key: Any = None,
+        headers: Any = None,
+        partition: Any = None,
+        timestamp: Any = None,
+    ) -> Any:
+        return self._sends.send_record(topic, value, key, headers, partition, timestamp)
 
     def send_many(self, *args: Any, **kwargs: Any) -> Any:
         return self._sends.call(self._producer.send_many, args, kwargs)

@@ -99,6 +99,7 @@ class HandlerRun(ABC):
         """Those for which handlers could not wait. `run` does, because the program may end once it returns."""
         self._error: BaseException | None = None
         self._aborting = False
+        self._is_dispatch_due = False
         self._default_executor = DefaultExecutor() if self._is_supervised else None
         self._unblocked_at = boot_time()
         self._gate = gate
@@ -345,6 +346,20 @@ class HandlerRun(ABC):
         else:
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(function, argument)
+
+    def _dispatch_soon(self) -> None:
+        """Dispatch once for all attempts that end in this iteration of the event loop.
+
+        That precedes the callbacks of the calling task, so the end of the run also waits for the tasks that it starts.
+        """
+        if not self._is_dispatch_due:
+            self._is_dispatch_due = True
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon(self._dispatch_due)
+
+    def _dispatch_due(self) -> None:
+        self._is_dispatch_due = False
+        self._dispatch()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         # Not `create_task`: with an eager task factory, each handler would start the next one recursively.

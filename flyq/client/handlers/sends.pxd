@@ -2,8 +2,8 @@ cimport cython
 
 from flyq.client.producer.appender cimport Appender
 
-cdef object BlockingTrackedProducer, Delivery, PLAIN_SEND, RecordMetadata, TrackedProducer
-cdef object _get_running_loop, complete_send, current_task, get_ident
+cdef object BlockingTrackedProducer, Delivery, PLAIN_SEND, RecordMetadata, Struct, TrackedProducer
+cdef object _get_running_loop, complete_send, current_task, get_ident, ref
 
 
 @cython.final
@@ -22,7 +22,7 @@ cdef class TrackedSends:
     cdef readonly bint _is_closed
     cdef bint _is_blocking, _has_warned, _is_dismissed, _has_ended, _has_shared
 
-    cpdef only_delivery(self)
+    cdef bint _has_one_delivery(self) except -1
     cpdef sender(self)
     cpdef end_call(self)
     cpdef add(self, result, sender)
@@ -36,3 +36,6 @@ cdef class SendCall:
     cdef tuple args
 
     cdef int _fill(self, TrackedSends sends, send, tuple args, kwargs, sender) except -1
+
+
+cpdef shrink_last(list attempts)

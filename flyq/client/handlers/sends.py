@@ -10,6 +10,9 @@ from functools import partial
 from inspect import CORO_CLOSED, CORO_CREATED, CORO_RUNNING, CORO_SUSPENDED, getcoroutinestate
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
+from weakref import ref
+
+from msgspec import Struct
 
 from flyq.client.events import log
 from flyq.client.handlers.proxies import BlockingTrackedProducer, TrackedProducer, complete_send
@@ -80,11 +83,10 @@ class TrackedSends:
     def producer(self) -> Any:
         return (BlockingTrackedProducer if self._is_blocking else TrackedProducer)(self._target, self)
 
-    def only_delivery(self) -> Delivery | None:
-        """Return the delivery of an attempt that has made one send, and has no other."""
+    def _has_one_delivery(self) -> bool:
         if self._calls or self._failed_tasks or len(self._results) != 1:
-            return None
-        return result if type(result := self._results[0]) is Delivery else None
+            return False
+        return isinstance(self._results[0], Struct)  # the deliveries of both producers, but no other result
 
     def sender(self) -> Any:
         """Return None if the caller counts as the handler, and otherwise its task or `_AFTER_CALL`."""
@@ -153,9 +155,23 @@ class TrackedSends:
         try:
             return self.add(send(*args, **kwargs), self.sender())
         except FlyqError as error:
-            if self.thread is not None and self.thread != get_ident():
-                self.add_refusal(error)
+            self._note_raised(error)
             raise
+
+    def send_record(self, topic: Any, value: Any, key: Any, headers: Any, partition: Any, timestamp: Any) -> Any:
+        """Like `call`, for the `send` of a blocking producer."""
+        try:
+            delivery = self._target.send(
+                topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
+            )
+        except FlyqError as error:
+            self._note_raised(error)
+            raise
+        return self.add(delivery, self.sender())
+
+    def _note_raised(self, error: FlyqError) -> None:
+        if self.thread is not None and self.thread != get_ident():
+            self.add_refusal(error)
 
     def add_refusal(self, error: FlyqError) -> None:
         """Fail the attempt with the error of a send in a pool's thread, because nothing may look at its future."""
@@ -269,14 +285,35 @@ class SendCall:
 
 
 Unconfirmed = TrackedSends | Delivery
-"""An attempt whose handler has returned. A delivery stands for one that made only that send and can make no more."""
+"""An attempt whose handler has returned. A delivery, also one of `flyq.sync`, stands for an attempt that made only that
+send and can make no more."""
+
+
+def shrink_last(attempts: list[Any]) -> None:
+    """Replace the last attempt with its only delivery, which costs the garbage collector less.
+
+    Its `TrackedSends` stay if any other object refers to them, such as a task or a thread that may still send.
+    """
+    sends: TrackedSends | None = attempts[-1]
+    if sends is None or not sends._has_one_delivery():
+        return
+    results: list[Any] = sends._results
+    reference = ref(sends)
+    attempts[-1] = results[0]
+    sends = None
+    sends = reference()  # keeping them is always correct, so it does not matter when they are freed
+    if sends is not None:
+        attempts[-1] = sends
+    elif len(results) > 1:  # another thread has just sent
+        attempts[-1] = sends = TrackedSends(None, False)
+        sends._results = results
 
 
 def close_stored(attempts: list[Unconfirmed]) -> int:
     """Do as `confirm` for the leading attempts whose sends are known to be stored. Return their number."""
     stored: set[Batch] = set()
     for count, attempt in enumerate(attempts):
-        if isinstance(attempt, Delivery):
+        if not isinstance(attempt, TrackedSends):
             if attempt._batch in stored:
                 continue
             attempt = TrackedSends.of(attempt, 0.0)

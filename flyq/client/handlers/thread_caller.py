@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -22,6 +21,7 @@ from flyq.client.handlers.settings import RunSettings
 from flyq.client.producer.misuse import misuse
 from flyq.client.records import AnyRecord
 from flyq.client.tracing.attempts import AttemptSpans
+from flyq.host import raw
 from flyq.host.clock import boot_time
 from flyq.model.errors import UsageError
 
@@ -50,7 +50,7 @@ class ThreadCaller:
         self._settings = settings
         self._deserializer = settings.deserializer
         self._spans = spans
-        self._pid = os.getpid()
+        self._fork_mark = raw.fork_mark()
         self._decoding = threading.Lock()  # a deserializer need not be thread-safe
         module = type(self._executor).__module__
         # An application's own kind of pool may rely on one `submit` for each record.
@@ -122,14 +122,14 @@ class ThreadCaller:
             if call.is_abandoned:
                 return None
             result = self._handler(record) if producer is None else self._handler(record, producer=producer)
-            if os.getpid() != self._pid:
+            if raw.fork_mark() != self._fork_mark:
                 exit_fork(None)
             if result is not None and inspect.iscoroutine(result):
                 return result
             if remote is not None:
                 remote.after_return()
         except BaseException as error:
-            if os.getpid() != self._pid:
+            if raw.fork_mark() != self._fork_mark:
                 exit_fork(error)
             raise
         finally:

@@ -66,14 +66,19 @@ class UnconfirmedAttempts(ABC, Generic[S, T]):
         self._producer = self._settings.producer
         self._loop = asyncio.get_running_loop()
         self.window = Window(self._producer.settings.buffer_memory)
-        self.buffer = self._producer if self._settings.has_blocking_producer else self._producer._writer
+        self.buffer = self._current_buffer()
         """Has the producer's `buffered_bytes`."""
+        self.needs_durations = self._settings.supervision is not None and self._settings.supervision.on_call is not None
+        """Whether each attempt must keep its `TrackedSends`, which know when it started."""
         self._round: deque[Returned[S, T]] = deque()
         self._next_round: deque[Returned[S, T]] = deque()
         self._waiters: list[asyncio.Future[None]] = []
         self._is_confirming = False
         self._is_flushed = True
         self._is_abandoned = False
+
+    def _current_buffer(self) -> Any:
+        return self._producer._buffer if self._settings.has_blocking_producer else self._producer._writer
 
     @abstractmethod
     def _record_of(self, item: T) -> ConsumerRecord: ...
@@ -116,6 +121,7 @@ class UnconfirmedAttempts(ABC, Generic[S, T]):
         self._is_flushed = False
         if not self._is_confirming and not self._is_abandoned:
             self._is_confirming = True
+            self.buffer = self._current_buffer()  # a blocking producer connects at its first send
             self._spawn(self._confirm_all())
         return self._next_round[-1]
 

@@ -162,10 +162,13 @@ class JobRunner(HandlerRun):
             self._jobs.free_handler()
             if self._unconfirmed is not None:
                 self._unconfirmed.collect()  # the end of the run waits only for collected jobs
-            self._dispatch()
+            if self.attempts.running:
+                self._dispatch_soon()
+            else:
+                self._dispatch()
 
     async def _attempt(self, job: LockedJob) -> None:
-        call = Call(job.record, job.count, self._settings.retry.attempts, job, asyncio.current_task())
+        call = Call(job.record, job.count, self._settings.retry.attempts, job, asyncio.current_task(self._loop))
         call.may_defer = self._unconfirmed is not None and self._unconfirmed.may_defer()
         if not self._pass_deadline and self._settings.executor is None:
             self._pass_deadline = job.since + PASS_SECONDS

@@ -2,7 +2,7 @@
 
 import contextvars
 import threading
-from collections import defaultdict
+from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from random import Random
@@ -100,6 +100,30 @@ def test_keys_keep_their_order_through_waits_and_retries(client, both_runners, c
     assert all(offsets == sorted(offsets) for offsets in handled.values())
     assert sorted(offset for offsets in handled.values() for offset in offsets) == [*range(602), *range(603, COUNT)]
     assert [record.value for batch in client.read("dead") for record in batch.records] == [b"602"]
+
+
+@pytest.mark.parametrize("concurrency", [1, 8])
+def test_only_the_records_whose_output_is_rejected_become_dead_letters(flyq_broker, client, always_short, concurrency):
+    """The broker rejects output without a key, so a handler's send returns, and its delivery fails later."""
+
+    def handle(record, producer):
+        calls.append(record.offset)
+        for number in range(counts[record.offset]):
+            is_bad = record.offset in bad and number == 0
+            producer.send("out", record.value, key=None if is_bad else record.key)
+
+    flyq_broker.create_topic("out", configs={"validators": "key-required"})
+    random, calls = Random(SEED), []
+    counts = random.choices([0, 1, 2], [1, 8, 1], k=COUNT)
+    bad = set(random.sample([offset for offset, count in enumerate(counts) if count], 10))
+    options = {"dead_letter_topic": "dead", "concurrency": concurrency}
+    with client.producer() as producer, running(consumer := reader(client), handle, producer=producer, **options):
+        block_until(lambda: len(calls) == COUNT)
+        assert committed(client, consumer) == COUNT
+        stored = Counter(int(record.value) for batch in client.read("out") for record in batch.records)
+    assert stored == Counter({offset: count - (offset in bad) for offset, count in enumerate(counts)})
+    assert sorted(int(record.value) for batch in client.read("dead") for record in batch.records) == sorted(bad)
+    assert sorted(calls) == list(range(COUNT))
 
 
 def test_other_threads_start_when_a_call_blocks_after_many_short_ones(client, always_short):

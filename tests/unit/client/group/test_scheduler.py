@@ -13,7 +13,7 @@ from flyq.client.group.scheduler import KeyedScheduler
 @settings(deadline=None, max_examples=200)
 @given(st.lists(st.integers(0, 4), max_size=60), st.integers(1, 6), st.randoms(use_true_random=False), st.booleans())
 def test_order_and_concurrency(lanes_of: list[int], concurrency: int, random: object, give_back: bool) -> None:
-    lanes: KeyedScheduler[int] = KeyedScheduler(concurrency)
+    lanes = KeyedScheduler(concurrency)
     running_count: dict[object, int] = {}
     done: dict[object, list[int]] = {}
     added = 0
@@ -45,7 +45,7 @@ def test_order_and_concurrency(lanes_of: list[int], concurrency: int, random: ob
 
 
 def test_lanes_take_turns() -> None:
-    lanes: KeyedScheduler[str] = KeyedScheduler(1)
+    lanes = KeyedScheduler(1)
     for item in ("a1", "a2", "a3", "b1"):
         lanes.add(item[0], item)
     order = []

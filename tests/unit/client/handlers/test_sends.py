@@ -5,9 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from flyq.client.handlers.sends import TrackedSends, _drop_stored, close_stored
+import flyq.sync
+from flyq.client.handlers.sends import TrackedSends, _drop_stored, close_stored, shrink_last
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.errors import DeliveryFailed
+from flyq.sync.queued_record import queued_record
 
 
 def delivery(topic="out", *, done=True, error=None):
@@ -104,3 +106,43 @@ async def test_attempts_are_closed_up_to_the_first_that_is_not_known_to_be_store
     earlier, later = sends_of(stored, delivery()), sends_of(delivery())
     assert close_stored([stored, stored, earlier, unknown(), later]) == 3
     assert earlier._is_closed and not later._is_closed
+
+
+def queued(inner):
+    """Return the delivery of a blocking producer. `inner` is None while its record is in the inbox."""
+    record = queued_record(("out", b"", None, None, None, None), 1)
+    if inner is not None:
+        record.follow(inner)
+    return flyq.sync.Delivery(None, record)
+
+
+@pytest.mark.parametrize("is_blocking", [False, True])
+def test_an_attempt_shrinks_to_its_only_delivery_and_keeps_its_outcome(is_blocking):
+    results = [delivery(), delivery(), failed(), delivery()]
+    if is_blocking:
+        results = [queued(each) for each in results]
+    attempts = []
+    for result in results:
+        attempts.append(sends_of(result))
+        shrink_last(attempts)
+    assert attempts == results
+    assert close_stored(attempts) == 2
+
+
+def test_a_record_in_the_inbox_is_not_stored():
+    assert close_stored([queued(delivery()), queued(None), queued(delivery())]) == 1
+
+
+def test_an_attempt_does_not_shrink_while_its_producer_can_send():
+    attempts = [sends_of(delivery())]
+    producer = attempts[0].producer
+    shrink_last(attempts)
+    producer._sends.add(failed(), None)
+    assert close_stored(attempts) == 0
+
+
+@pytest.mark.parametrize("count", [0, 2])
+def test_an_attempt_with_another_number_of_sends_does_not_shrink(count):
+    attempts = [sends_of(*(delivery() for _ in range(count)))]
+    shrink_last(attempts)
+    assert len(attempts[0]._results) == count
