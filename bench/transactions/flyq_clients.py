@@ -13,7 +13,7 @@ from bench.headline.meter import Meter, Sample
 from bench.headline.records import CHUNK, Record
 from bench.stats import latency_ms
 from bench.transactions.job import CopyJob, verify_copy
-from bench.transactions.plan import BULK_ACTIONS, COMMIT_SECONDS, QUEUE
+from bench.transactions.plan import BULK_ACTIONS, COMMIT_SECONDS
 from flyq import Client, ConsumerRecord, Producer, connect
 from flyq.errors import TransactionAborted
 
@@ -47,7 +47,7 @@ async def verify(job: CopyJob, counts: list[int]) -> None:
 
 
 async def _count_committed(client: Client, job: CopyJob, group: str) -> int:
-    if job.action == QUEUE:
+    if job.is_queue:
         return job.records - sum(lag.records for lag in (await client.admin.group_lag(group)).values())
     return sum(commit.offset for commit in (await client.admin.group_offsets(group)).values())
 

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 
 from bench.headline.meter import Job
 from bench.headline.records import Record
-from bench.transactions.plan import BULK_ACTIONS, COPY_ONE_KEY, HANDLE, SILENT_WORKER
-from bench.transactions.records import KEYS, input_records
+from bench.transactions.plan import BULK_ACTIONS, COPY_ONE_KEY, HANDLE, QUEUE, SILENT_WORKER, WAIT
+from bench.transactions.records import KEYS, distinct_records, input_records
 
 
 class CopyJob(Job, frozen=True):
@@ -24,12 +24,18 @@ class CopyJob(Job, frozen=True):
 
     @property
     def input(self) -> list[Record]:
+        if self.action == WAIT:  # a frequent key would limit the group's rate
+            return distinct_records(self.records, self.shape)
         return input_records(self.records, self.shape, 1 if self.action == COPY_ONE_KEY else KEYS)
 
     @property
     def sends(self) -> bool:
         """False if the client only reads the input."""
-        return self.action != HANDLE and self.client != SILENT_WORKER
+        return self.action not in (HANDLE, WAIT) and self.client != SILENT_WORKER
+
+    @property
+    def is_queue(self) -> bool:
+        return QUEUE in (self.action, self.client)
 
 
 def verify_copy(job: CopyJob, counts: list[int], offsets: list[int], output: Iterable[Record]) -> None:

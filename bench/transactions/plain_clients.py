@@ -13,7 +13,7 @@ from bench.headline.meter import Meter, Sample
 from bench.transactions import flyq_clients
 from bench.transactions.job import CopyJob
 from bench.transactions.plain_handlers import PlainHandlers
-from bench.transactions.plan import QUEUE
+from bench.transactions.plan import BATCH_WORKER
 
 _APP = "bench.transactions.worker_app"
 
@@ -40,7 +40,9 @@ def _sync_run(job: CopyJob, meter: Meter) -> Sample:
 def _worker_command(job: CopyJob) -> Sample:
     """Run the command with its defaults. Raises `RuntimeError` if it fails."""
     handler, [group] = "copy" if job.sends else "handle", job.groups
-    source = f"--queue {job.topic} --drop-failed" if job.action == QUEUE else f"--topic {job.topic}"
+    source = f"--queue {job.topic} --drop-failed" if job.is_queue else f"--topic {job.topic}"
+    if job.client == BATCH_WORKER:
+        handler, source = "copy_list", f"{source} --batch-size 500"
     arguments = f"flyq worker {_APP}:{handler} {source} --group {group} -b {job.address} --lifespan {_APP}:lifespan"
     command = [sys.executable, "-m", *arguments.split()]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as worker:

@@ -30,6 +30,14 @@ class PlainHandlers:
         self.handle(record)
         producer.send(self._output, record.value, key=record.key, headers=record.headers)
 
+    def copy_list(self, records: list[ConsumerRecord], producer: Producer) -> None:
+        numbers = list(itertools.islice(self._numbers, len(records)))  # also atomic
+        if numbers[0] == 1:
+            self._meter.start()
+        if numbers[-1] == self._last:
+            os.kill(os.getpid(), signal.SIGTERM)
+        producer.send_many(self._output, [(record.key, record.value, record.headers) for record in records])
+
     def stop_meter(self) -> None:
         """Call this once the run has made its last commit."""
         self._meter.stop(next(self._numbers) - 1)

@@ -9,14 +9,16 @@ from bench.transactions.records import ORDERS
 WORKERS = 50
 COMMIT_SECONDS = 0.1
 """The interval between the transactions of a worker, and of confluent-kafka's pipeline."""
-COPY_ONE_KEY, HANDLE, QUEUE = "copy-one-key", "handle", "queue"
-AT_LEAST_ONCE_ACTIONS = ("copy", COPY_ONE_KEY, HANDLE, QUEUE)
+COPY_ONE_KEY, HANDLE, QUEUE, WAIT = "copy-one-key", "handle", "queue", "wait"
+AT_LEAST_ONCE_ACTIONS = ("copy", COPY_ONE_KEY, HANDLE, QUEUE, WAIT)
 """These use no transactions."""
 BULK_ACTIONS = ("pipeline", *AT_LEAST_ONCE_ACTIONS)
 """These work through their whole input."""
 SILENT_WORKER = "silent-worker"
 """In a queue, the `flyq worker` whose handler sends nothing."""
-PLAIN_CLIENTS = ("worker", SILENT_WORKER, "sync")
+BATCH_WORKER = "batch-worker"
+"""The `flyq worker` whose handler gets lists."""
+PLAIN_CLIENTS = ("worker", SILENT_WORKER, BATCH_WORKER, "sync")
 """These call a plain function in threads."""
 
 SINGLE = "One record and its offset per transaction, against confluent-kafka on Kafka"
@@ -25,8 +27,10 @@ PIPELINE = "Copying the standard records with `run(exactly_once=...)`"
 AT_LEAST_ONCE = "Copying at least once, against confluent-kafka on Kafka"
 CPU_TIME = "CPU time of client and broker per order, against confluent-kafka on FlyQ unless stated"
 SLOW_FLUSHES = "Orders per second with flushes that are 2 ms slower, against the same without"
+PLAIN_RATE = "Orders per second of a plain function that sends, against confluent-kafka's loop on FlyQ"
+WAITING = "CPU time of client and broker per record for a handler that awaits 1 ms, against 100 plain tasks"
 MEMORY = "Memory"
-SECTIONS = (SINGLE, LOAD, PIPELINE, AT_LEAST_ONCE, CPU_TIME, SLOW_FLUSHES, MEMORY)
+SECTIONS = (SINGLE, LOAD, PIPELINE, AT_LEAST_ONCE, CPU_TIME, SLOW_FLUSHES, PLAIN_RATE, WAITING, MEMORY)
 
 KAFKA_SINGLE = Row(Setup(3, partitions=1), "single", "kafka", "confluent")
 KAFKA_PIPELINE = Row(Setup(), "pipeline", "kafka", "confluent")
@@ -52,6 +56,16 @@ def _cpu_time(label: str, action: str, client: str, bound: float, reference: str
 def _slow_flushes(label: str, client: str) -> Target:
     row = Row(_ORDERS, "copy", "flyq", client)
     return Target(SLOW_FLUSHES, label, row._replace(setup=_ORDERS._replace(disk=FLUSH_2_MS)), row, 0.8)
+
+
+def _plain_rate(label: str, client: str, slowdown: float) -> Target:
+    row = Row(_ORDERS, "copy", "flyq", client)
+    return Target(PLAIN_RATE, label, row, row._replace(client="confluent"), round(1 / slowdown, 3))
+
+
+def _waiting(label: str, client: str, bound: float) -> Target:
+    row = Row(Setup(1, "fsync"), WAIT, "flyq", client)
+    return Target(WAITING, label, row, row._replace(client="tasks"), bound, "cpu")
 
 
 TARGETS = [
@@ -82,6 +96,11 @@ TARGETS = [
     _cpu_time("`flyq worker --queue`, sending / not sending", QUEUE, "worker", 5, SILENT_WORKER),
     _slow_flushes("`flyq worker`, sending", "worker"),
     _slow_flushes("asyncio, sending", "tracked"),
+    _plain_rate("`flyq worker`", "worker", 2.3),
+    _plain_rate("`flyq.sync`", "sync", 2.3),
+    _plain_rate("`flyq worker --batch-size 500`", BATCH_WORKER, 1.3),
+    _waiting("in a group", "group", 2.2),
+    _waiting("in a queue", "queue", 3),
     *(
         Target(MEMORY, "idle broker / limit", Row(Setup(nodes, partitions=1), "start", "flyq"), 70, 1, "memory")
         for nodes in (1, 3)

@@ -34,6 +34,11 @@ def input_records(count: int, shape: str = "standard", keys: int = KEYS) -> list
     return list(itertools.islice(itertools.cycle(keyed), count))
 
 
+def distinct_records(count: int, shape: str) -> list[Record]:
+    """Return records that all have different keys."""
+    return list(itertools.chain(*make_chunks(shape, count // CHUNK + 1)))[:count]
+
+
 def _orders(count: int, rng: random.Random) -> list[Record]:
     items = [_ITEM % (sku, sku, rng.randint(1, 9), rng.randint(100, 99_999)) for sku in range(1000)]
 

@@ -21,7 +21,7 @@ from bench.options import Options
 from bench.process import Child
 from bench.systems.system import System
 from bench.transactions.job import CopyJob
-from bench.transactions.plan import BULK_ACTIONS, KAFKA_PIPELINE, KAFKA_SINGLE, QUEUE, WORKERS
+from bench.transactions.plan import BULK_ACTIONS, KAFKA_PIPELINE, KAFKA_SINGLE, QUEUE, WAIT, WORKERS
 from flyq import Client, connect
 from flyq.errors import FlyqError
 
@@ -33,6 +33,7 @@ _RECORDS_PER_SECOND = {
     "failover": 20,
     **dict.fromkeys(BULK_ACTIONS, 100_000),
     QUEUE: 30_000,
+    WAIT: 30_000,
 }
 """The size of the input for each second of a run, by action."""
 _PROBE_SECONDS = 0.005

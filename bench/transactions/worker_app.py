@@ -17,7 +17,7 @@ from bench.transactions.plain_handlers import PlainHandlers
 _job = msgspec.json.decode(sys.stdin.readline(), type=CopyJob)
 _meter = Meter(_job)
 _handlers = PlainHandlers(_job, _meter)
-handle, copy = _handlers.handle, _handlers.copy
+handle, copy, copy_list = _handlers.handle, _handlers.copy, _handlers.copy_list
 
 
 @contextmanager

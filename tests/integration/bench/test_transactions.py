@@ -16,7 +16,7 @@ from bench.headline.report import Results, Session
 from bench.process import Child
 from bench.transactions.__main__ import tables
 from bench.transactions.job import CopyJob, verify_copy
-from bench.transactions.plan import KAFKA_SINGLE, QUEUE, TARGETS
+from bench.transactions.plan import BATCH_WORKER, KAFKA_SINGLE, QUEUE, TARGETS, WAIT
 from bench.transactions.records import ORDERS, input_records
 from flyq.testing import FlyqBroker
 from tests.support.timeouts import HANG_SECONDS
@@ -49,12 +49,21 @@ async def test_a_run_is_verified_and_reported(flyq_broker: FlyqBroker, tmp_path:
     assert tables(results, TARGETS).count(f"`{KAFKA_SINGLE}`") == 2
 
 
-@pytest.mark.parametrize(("action", "client"), [("handle", "worker"), ("copy", "sync"), (QUEUE, "worker")])
+@pytest.mark.parametrize(
+    ("action", "client"), [("handle", "worker"), ("copy", "sync"), (QUEUE, "worker"), ("copy", BATCH_WORKER)]
+)
 async def test_a_plain_function_handles_the_whole_input(
     flyq_broker: FlyqBroker, tmp_path: Path, action, client
 ) -> None:
     job = CopyJob(action, client, flyq_broker.bootstrap_servers, "in", 2, ORDERS, 3600, 50, [], "out")
     assert (await run_job(job, tmp_path))["records"] == 50
+
+
+@pytest.mark.parametrize("client", ["tasks", "group", "queue"])
+async def test_a_waiting_handler_finishes_the_whole_input(flyq_broker: FlyqBroker, tmp_path: Path, client) -> None:
+    job = CopyJob(WAIT, client, flyq_broker.bootstrap_servers, "in", 2, "standard", 3600, 150, [], "out")
+    assert len({key for key, _, _ in job.input}) == 150
+    assert (await run_job(job, tmp_path))["records"] == 150
 
 
 def test_a_run_that_ends_early_or_sends_unasked_fails() -> None:
