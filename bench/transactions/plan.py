@@ -27,7 +27,7 @@ PIPELINE = "Copying the standard records with `run(exactly_once=...)`"
 AT_LEAST_ONCE = "Copying at least once, against confluent-kafka on Kafka"
 CPU_TIME = "CPU time of client and broker per order, against confluent-kafka on FlyQ unless stated"
 SLOW_FLUSHES = "Orders per second with flushes that are 2 ms slower, against the same without"
-PLAIN_RATE = "Orders per second of a plain function that sends, against confluent-kafka's loop on FlyQ"
+PLAIN_RATE = "Records per second of a plain function that sends, against confluent-kafka's loop on FlyQ"
 WAITING = "CPU time of client and broker per record for a handler that awaits 1 ms, against 100 plain tasks"
 MEMORY = "Memory"
 SECTIONS = (SINGLE, LOAD, PIPELINE, AT_LEAST_ONCE, CPU_TIME, SLOW_FLUSHES, PLAIN_RATE, WAITING, MEMORY)
@@ -59,7 +59,7 @@ def _slow_flushes(label: str, client: str) -> Target:
 
 
 def _plain_rate(label: str, client: str, slowdown: float) -> Target:
-    row = Row(_ORDERS, "copy", "flyq", client)
+    row = Row(Setup(1, "fsync"), "copy", "flyq", client)
     return Target(PLAIN_RATE, label, row, row._replace(client="confluent"), round(1 / slowdown, 3))
 
 
