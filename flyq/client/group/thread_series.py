@@ -62,10 +62,18 @@ class ThreadSeries(Series):
         self._clock = BOOT_CLOCK
         self._succeeded: list[ReturnedRecords] = []
         self._succeeded_count = 0
-        self._latest_tracker: CommitTracker | None = None  # that of the last entry in `_succeeded`
+        self._forget_latest()
+
+    def _forget_latest(self) -> None:
+        """These are the fields of the last entry in `_succeeded`, which are faster to reach here."""
+        self._latest_tracker: CommitTracker | None = None
+        self._latest_records: list[ConsumerRecord] = []
+        self._latest_sends: list[Any] = []
 
     def take_succeeded(self) -> list[ReturnedRecords]:
         succeeded, self._succeeded, self._succeeded_count = self._succeeded, [], 0
+        if succeeded:
+            self._forget_latest()
         return succeeded
 
     def next_free_key(self, own_key: Hashable) -> Hashable:
@@ -139,7 +147,7 @@ class ThreadSeries(Series):
         return True
 
     def _keep(self, owned: AssignedPartition, tracker: CommitTracker, record: ConsumerRecord, sends: Any) -> None:
-        if not self._succeeded or self._latest_tracker is not tracker:
+        if self._latest_tracker is not tracker:
             returned: ReturnedRecords = Returned(Source(owned, tracker))
             self._succeeded.append(returned)
             self._latest_tracker, self._latest_records, self._latest_sends = tracker, returned.items, returned.sends
