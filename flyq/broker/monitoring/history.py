@@ -159,6 +159,7 @@ def _hide(response: DescribeHistoryResponse, visible: Visibility) -> None:
     """Remove the reports that do not come from the rows of lag, unless they are visible."""
     if reports := response.group_partitions:
         response.group_partitions = [it for it in reports if visible.group(it.group) and visible.topic(it.topic)]
+    response.offsets_left_out = 0  # it includes hidden groups; a listing shows the client which of its own are missing
     response.stopped_groups = list(filter(visible.group, response.stopped_groups))
     response.dead_letters = [it for it in response.dead_letters if visible.topic(it.topic)]
 

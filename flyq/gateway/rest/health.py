@@ -22,7 +22,7 @@ from flyq.health.finding import Finding
 from flyq.health.report import APPLICATIONS, CLUSTER, report
 from flyq.host.clock import stopwatch
 from flyq.model.dead_letters import merge_waiting
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
@@ -69,7 +69,8 @@ class RestHealth:
         }
         if (lags := collector.lags) is not None:
             document |= {"lagging": _most_lagging(collector.facts, lags), **_notice_fields(result.notices)}
-            document |= left_out_fields(offsets=lags.offsets_left_out)
+            unreported = sum(total.unknown_ends for total in collector.facts.reported_lags.values())
+            document |= left_out_fields(offsets=unreported if is_partial else lags.offsets_left_out)
         return json_response(document)
 
 
@@ -111,14 +112,17 @@ class _Collector:
     def _record_broker_failures(self) -> None:
         """A broker's missing response matters only if it leads one of the caller's partitions."""
         facts = self.facts
-        facts.silent_brokers = leaders = set(self._broker_failures)
+        leaders = set(self._broker_failures)
+        denying = {broker for broker, (_, error) in self._broker_failures.items() if isinstance(error, NotAuthorized)}
+        facts.silent_brokers = leaders - denying
         if facts.cluster is not None:
             leaders = leaders & {broker.broker_id for broker in facts.cluster.brokers if broker.leads}
         elif facts.listed_topics is not None:
             leaders = leaders & {partition.leader for topic in facts.listed_topics for partition in topic.partitions}
         for broker in leaders:
             check, error = self._broker_failures[broker]
-            facts.record_failure(check, error.message, broker)
+            is_outdated = broker in denying and facts.cluster is None
+            facts.record_failure(check, "the broker is not upgraded yet" if is_outdated else error.message, broker)
 
     async def _add_brokers(self, ids: list[int], *, with_settings: bool) -> None:
         message = b.DescribeBrokerRequest(settings=with_settings, setting_values=with_settings)
@@ -197,8 +201,10 @@ class _Collector:
         facts.lags_by_leader = {broker: response.groups for broker, response in reported.items()}
         facts.stopped_groups = sorted(lags.reports.stopped)
         behind = {group for group, total in lags.totals.items() if total.records}
+        # Only a listing shows a restricted user that one of its groups was not reported.
+        wanted = None if facts.cluster is None else {*behind, *lags.reports.by_group, *lags.reports.stopped}
         try:
-            listings = await self._visible_groups({*behind, *lags.reports.by_group, *lags.reports.stopped})
+            listings = await self._visible_groups(wanted)
         except FlyqError as error:
             facts.record_failure("groups", error.message)
             return
@@ -208,12 +214,13 @@ class _Collector:
             total = facts.reported_lags[listing.group] = lags.totals[listing.group]
             total.expect(listing.partitions, listing.uncommitted)
 
-    async def _visible_groups(self, wanted: set[bytes]) -> list[o.GroupListing]:
+    async def _visible_groups(self, wanted: set[bytes] | None) -> list[o.GroupListing]:
+        """List the `wanted` groups, or with None all, that the caller may describe."""
         listings: list[o.GroupListing] = []
         message = o.ListGroupsRequest()
-        while wanted:
+        while wanted is None or wanted:
             page, _ = await self._dispatch(self._request, apis.LIST_GROUPS, message)
-            listings += [listing for listing in page.groups if listing.group in wanted]
+            listings += [listing for listing in page.groups if wanted is None or listing.group in wanted]
             if not page.more:
                 break
             message = o.ListGroupsRequest(page.groups[-1].group)

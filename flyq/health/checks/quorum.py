@@ -42,7 +42,14 @@ def _records_without_controller(facts: Facts) -> str:
         return "It is unknown which partitions can be read and written"
     down = {None, *facts.unresponsive}
     partitions = [(topic.name, it) for topic in topics if not is_internal(topic.name) for it in topic.partitions]
-    unwritable = [name for name, it in partitions if not down.isdisjoint((it.leader, *it.isr))]
+    refusing = {
+        (state.topic, state.partition)
+        for state in facts.partitions
+        if any(problem.kind in (codes.UNDER_MIN_ISR, codes.OFFLINE) for problem in state.problems)
+    }
+    unwritable = [
+        name for name, it in partitions if (name, it.partition) in refusing or not down.isdisjoint((it.leader, *it.isr))
+    ]
     unreadable = [name for name, it in partitions if it.leader in down]
     effects = [
         f"{action} are down for {len(names)} of {counted(len(partitions), 'partition')} "

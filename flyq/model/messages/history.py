@@ -174,7 +174,8 @@ class DescribeHistoryResponse(Message):
     """Samples and events, oldest first.
 
     `sample_ms` is the time between two samples, and `trend_ms` the time between two values of `GroupTrend.trend`.
-    `offsets_left_out` counts the committed offsets that `groups` does not cover because of its size limit.
+    `offsets_left_out` counts the committed offsets that `groups` does not cover because of its size limit. It is 0
+    for a client that may not describe the cluster.
     `group_partitions` has only the partitions with something to report, some twice.
     `stopped_groups` comes with it, and names groups that have stopped but show no lag. Several brokers may name one.
     """

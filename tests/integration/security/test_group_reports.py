@@ -52,7 +52,7 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr("flyq.groups.usage.RESTART_MS", 0)
 
 
-async def test_a_restricted_user_gets_the_verdicts_of_an_administrator(short_intervals, secure):
+async def test_a_restricted_user_gets_the_verdicts_of_an_administrator(short_intervals, secure, monkeypatch):
     kinds = ResourceKind.TOPIC, ResourceKind.GROUP
     login = await secure.user("app", [Acl("User:app", Operation.DESCRIBE, it, "own-", prefix=True) for it in kinds])
     async with secure.connect() as admin, admin.producer() as producer:
@@ -82,10 +82,15 @@ async def test_a_restricted_user_gets_the_verdicts_of_an_administrator(short_int
 
     await until(is_judged, details=lambda: verdicts(tokens[0]))
     assert await verdicts(tokens[1]) == own
+    _, _, body = await secure.http("/v1/cluster/health?partial=1", f"Authorization: Bearer {tokens[1]}")
+    assert body["offsets_left_out"] == 1  # that of own-elsewhere, whose topic is hidden
     async with aclosing(await secure.open(login)) as connection:
         request = DescribeHistoryRequest(0, False, False, groups=True, dead_letters=True, group_partitions=True)
         response = await connection.call(apis.DESCRIBE_HISTORY, request, DescribeHistoryResponse, timeout=20)
         assert len(response.groups) == 2 and "secret" not in repr(response)
+        monkeypatch.setattr("flyq.broker.monitoring.groups.lag.MAX_ROWS", 1)
+        response = await connection.call(apis.DESCRIBE_HISTORY, request, DescribeHistoryResponse, timeout=20)
+        assert response.offsets_left_out == 0
         for request in (DescribeHistoryRequest(samples=False), DescribeHistoryRequest(events=False)):
             with pytest.raises(NotAuthorized):
                 await connection.call(apis.DESCRIBE_HISTORY, request, DescribeHistoryResponse, timeout=20)

@@ -8,15 +8,15 @@ from flyq.health.report import APPLICATIONS, CLUSTER, DOCTOR, report
 from flyq.model.messages.core import PartitionInfo, TopicInfo
 from flyq.model.messages.history import GroupTrend
 from flyq.model.messages.offset import GroupListing
-from tests.support.cli.doctor import about, at, cluster
+from tests.support.cli.doctor import about, at, cluster, partition
 
 
-def without_controller(topics):
+def without_controller(topics, **others):
     brokers = {1: BrokerFacts(about()), 2: BrokerFacts(error="refused"), 3: BrokerFacts(error="refused")}
     described = cluster(at(1), at(2), at(3), controller=None)
-    facts = Facts(cluster=described, brokers=brokers, known_voters=[1, 2, 3], listed_topics=topics)
+    facts = Facts(cluster=described, brokers=brokers, known_voters=[1, 2, 3], listed_topics=topics, **others)
     found = {finding.code: finding.seen for finding in report(facts, CLUSTER).problems}
-    assert found.keys() == {codes.NO_CONTROLLER, codes.QUORUM, codes.BROKER_UNREACHABLE}
+    assert found.keys() - {codes.UNDER_MIN_ISR} == {codes.NO_CONTROLLER, codes.QUORUM, codes.BROKER_UNREACHABLE}
     return found[codes.NO_CONTROLLER].partition("are unavailable. ")[2]
 
 
@@ -29,6 +29,8 @@ def test_without_a_controller_the_report_says_what_is_down():
         "Writes are down for 2 of 3 partitions (led-here, led-there). Reads are down for 1 of 3 partitions "
         "(led-there). Other partitions accept only acks=all writes"
     )
+    too_few = partition(0, codes.UNDER_MIN_ISR)
+    assert without_controller([topic("t", 1)], partitions=[too_few]) == "Writes are down for 1 of 1 partition (t)"
     assert without_controller(None) == "It is unknown which partitions can be read and written"
 
 
