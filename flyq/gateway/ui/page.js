@@ -8,7 +8,8 @@ export const HEALTH = "/v1/cluster/health?lag=1&partial=1";
 const RETRY_MS = 2000;
 const NO_CONTROLLER = {
   message:
-    "The cluster has no controller, so the state of its partitions is unknown. Leaders and replicas are shown as last recorded.",
+    "The cluster has no controller, so the state of its partitions is unknown. " +
+      "Leaders and replicas are shown as last recorded.",
 };
 
 /** The current page. `path` and `query` are its route, and `onHealth` receives the cluster's problems. */
@@ -26,7 +27,7 @@ export class Page {
     this.answeredAt = null;
     this.isStale = false;
     this.isClosed = false;
-    /** Called when `isStale` or `knowsPartitions` changes or a path fails, to replace the figures that claim to be current. */
+    /** Called when `isStale` or `knowsPartitions` changes or a path fails, to replace outdated figures. */
     this.onStatusChange = () => {};
     this.onEscape = null;
   }
@@ -54,7 +55,7 @@ export class Page {
     );
   }
 
-  /** Store parameters in the URL, and remove the empty ones. With `isStep`, the Back button returns to the previous URL. */
+  /** Store parameters in the URL, and remove the empty ones. With `isStep`, the Back button undoes that. */
   remember(parameters, { isStep = false } = {}) {
     if (this.isClosed) return;
     const before = String(this.query);

@@ -75,6 +75,11 @@ def test_every_file_has_a_type_and_every_import_a_file() -> None:
             assert (script.parent / name).is_file(), f"{script.name} imports {name}"
 
 
+def test_no_line_of_a_script_is_too_long() -> None:
+    """The formatter does not wrap strings or comments."""
+    assert [line for script in SCRIPTS for line in script.read_text().splitlines() if len(line) > 120] == []
+
+
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.name)
 def test_text_never_becomes_markup(script: Path) -> None:
     """Chromium's trusted types refuse it as well; other browsers have only this."""
