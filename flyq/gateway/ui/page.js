@@ -7,9 +7,8 @@ import { errorNotice } from "./status.js";
 export const HEALTH = "/v1/cluster/health?lag=1&partial=1";
 const RETRY_MS = 2000;
 const NO_CONTROLLER = {
-  message:
-    "The cluster has no controller, so the state of its partitions is unknown. " +
-      "Leaders and replicas are shown as last recorded.",
+  message: "The cluster has no controller, so the state of its partitions is unknown. " +
+    "Leaders and replicas are shown as last recorded.",
 };
 
 /** The current page. `path` and `query` are its route, and `onHealth` receives the cluster's problems. */
