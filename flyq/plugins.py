@@ -13,7 +13,7 @@
 from flyq.client.partitioner import Partitioner, PartitionerFactory
 from flyq.groups.assignors import Assignor
 from flyq.groups.assignors import Candidate as AssignorCandidate
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.security.validation.validators import ProducedBatch
 from flyq.storage.compaction.strategy import CompactionStrategy, CompactionView
 from flyq.storage.files.log_types import SegmentInfo

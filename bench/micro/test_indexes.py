@@ -9,7 +9,7 @@ from pytest_benchmark.fixture import BenchmarkFixture
 
 from bench.micro.records import NOW
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.index_strategy import resolve_index_strategy

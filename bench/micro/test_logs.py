@@ -11,7 +11,7 @@ from pytest_benchmark.fixture import BenchmarkFixture
 from bench.micro.records import NOW, TYPICAL, make_batch
 from flyq.host.allocator import reuse_freed_memory
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.header import BatchHeader, iter_headers
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import ReadResult, RecoveryPoint

@@ -36,7 +36,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.listeners import CLIENT, KAFKA, endpoint_name
 from flyq.model.messages.broker import CertificateInfo
 from flyq.model.messages.core import NewTopic
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.net.tls_acceptor import HandshakeLimits
 from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import CompactionSettings

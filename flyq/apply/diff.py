@@ -20,7 +20,6 @@ from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import UserChange
 from flyq.model.names import SCHEMAS_TOPIC
 from flyq.model.quota_subjects import split_subject
-from flyq.model.retention_changes import RETENTION_KEYS, Loss, find_losses, protective_settings
 from flyq.model.security import (
     CLUSTER,
     EVERY_USER,
@@ -32,7 +31,8 @@ from flyq.model.security import (
     SecurityView,
     user_principal,
 )
-from flyq.model.topic_config import broker_defaults, effective_values
+from flyq.model.settings.retention_changes import RETENTION_KEYS, Loss, find_losses, protective_settings
+from flyq.model.settings.topic_config import broker_defaults, effective_values
 from flyq.security.authn.scram import make_credential
 from flyq.security.authz.authorizer import decide
 

@@ -15,7 +15,6 @@ from flyq.app.config import parse_toml_document
 from flyq.apply import schema_entries
 from flyq.apply.yaml_documents import YAML_SUFFIXES, parse_yaml, require_yaml_value
 from flyq.kafka.config_names import BROKER, FLYQ_KEYS
-from flyq.model.config_input import normalize_config, normalize_tiered
 from flyq.model.errors import ConfigError, FlyqError, UsageError
 from flyq.model.inputs.access import (
     OPERATIONS,
@@ -29,13 +28,11 @@ from flyq.model.inputs.documents import integer, parse_json, table, wrong_type
 from flyq.model.inputs.escapes import escape_json
 from flyq.model.inputs.text import decode_text
 from flyq.model.inputs.typed_names import as_typed
-from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, split_kafka_only
 from flyq.model.limits import MAX_ACLS, MAX_BROKERS, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.names import SCHEMAS_TOPIC, check_changeable, check_topic_name
 from flyq.model.nearest import did_you_mean
 from flyq.model.quota_subjects import canonical_subject
-from flyq.model.retention_changes import RETENTION_KEYS
 from flyq.model.security import (
     CLUSTER,
     QUOTA_LIMITS,
@@ -45,8 +42,11 @@ from flyq.model.security import (
     check_principal,
     check_user_name,
 )
-from flyq.model.tiered_config import tiered_settings
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS
+from flyq.model.settings.config_input import normalize_config, normalize_tiered
+from flyq.model.settings.kafka_topic_config import ACCEPTED_KAFKA_KEYS, split_kafka_only
+from flyq.model.settings.retention_changes import RETENTION_KEYS
+from flyq.model.settings.tiered_config import tiered_settings
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS
 from flyq.model.units import parse_size
 
 PRUNABLE_SECTIONS = ("defaults", "topics", "users", "acls", "quotas")

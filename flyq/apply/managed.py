@@ -11,8 +11,8 @@ from msgspec.structs import astuple
 from flyq.apply.file import DesiredState
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.managed import KEY_BYTES
-from flyq.model.retention_changes import RETENTION_KEYS
 from flyq.model.security import Acl
+from flyq.model.settings.retention_changes import RETENTION_KEYS
 
 Entry = tuple[str, object]
 """A section and a name or ACL. A topic's retention setting is `("configs", (topic, key))`."""

@@ -15,11 +15,11 @@ import msgspec
 from msgspec.structs import replace
 
 from flyq.model.errors import CorruptState, InvalidConfig, UnsupportedVersion
-from flyq.model.kafka_topic_config import split_kafka_only
 from flyq.model.messages.backup import BackupId, ClusterMetadata, Lineage
 from flyq.model.messages.core import NO_EPOCH, Epoch, Id
-from flyq.model.tiered_config import split_tiered
-from flyq.model.topic_config import canonical_config
+from flyq.model.settings.kafka_topic_config import split_kafka_only
+from flyq.model.settings.tiered_config import split_tiered
+from flyq.model.settings.topic_config import canonical_config
 
 VERSION = 4
 _VERSION_WITHOUT_REVOCATIONS = 3

@@ -23,8 +23,8 @@ from flyq.client.bulk.remote import Remote
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
 from flyq.host.clock import SystemClock
-from flyq.model.config_input import normalize_topic_config
 from flyq.model.errors import CorruptState, FlyqError
+from flyq.model.settings.config_input import normalize_topic_config
 
 
 async def create(

@@ -12,8 +12,8 @@ from typing import NamedTuple
 from flyq.backup.manifest import PartitionBackup
 from flyq.model.messages.backup import ExportedTopic
 from flyq.model.messages.core import NewTopic
+from flyq.model.settings.tiered_config import is_tiered
 from flyq.model.standby import marker_conflict
-from flyq.model.tiered_config import is_tiered
 
 
 def series_prefix(cluster_id: str) -> str:

@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from flyq.model.limits import OFFSETS_RETENTION_MS
-from flyq.model.retention_changes import losses
-from flyq.model.topic_config import parse_topic_config
+from flyq.model.settings.retention_changes import losses
+from flyq.model.settings.topic_config import parse_topic_config
 
 AGE, SIZE, OFFSETS = "retention.ms", "retention.bytes", "offsets.retention.ms"
 NO_SIZE_LIMIT = {SIZE: "-1"}

@@ -19,7 +19,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.plugin_status import PluginStatus
 from flyq.model.security import SecurityView
-from flyq.model.topic_config import TopicConfig, parse_topic_config
+from flyq.model.settings.topic_config import TopicConfig, parse_topic_config
 from flyq.net.registry import ConnectionRegistry, NamedApi
 from flyq.protocol.request import Handler, Stages
 from flyq.registry.decoder import RecordDecoder

@@ -25,8 +25,8 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import FlyqError
 from flyq.model.limits import OFFSETS_RETENTION_MS
-from flyq.model.retention_changes import RETENTION_KEYS
-from flyq.model.topic_config import effective_values, field_name
+from flyq.model.settings.retention_changes import RETENTION_KEYS
+from flyq.model.settings.topic_config import effective_values, field_name
 from flyq.replica.peers.calls import Method
 
 _log = logging.getLogger("flyq.broker")

@@ -11,8 +11,8 @@ import msgspec
 from flyq.broker.followed_retention import NO_SIZE_LIMIT, OFFSETS, Origin, protective, topic_settings
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, InvalidConfig
-from flyq.model.retention_changes import RETENTION_KEYS
-from flyq.model.topic_config import canonical_config
+from flyq.model.settings.retention_changes import RETENTION_KEYS
+from flyq.model.settings.topic_config import canonical_config
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.files.checked_file import read_checked, write_checked
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from flyq.model.messages.broker import ExpiredInfo
 from flyq.model.request import StageTimer
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.telemetry.catalogue import registration_args
 from flyq.telemetry.cells import Cell, HistogramCell

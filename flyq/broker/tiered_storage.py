@@ -32,7 +32,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import FlyqError, InvalidConfig, InvalidRequest, NotReady, RequestTimedOut
 from flyq.model.messages.backup import Lineage
-from flyq.model.tiered_config import REMOTE_STORAGE
+from flyq.model.settings.tiered_config import REMOTE_STORAGE
 from flyq.remote.checked_store import NO_STORE, CheckedStore
 from flyq.remote.marker import marker_error, write_marker
 from flyq.replica.manager import PartitionManager

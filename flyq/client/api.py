@@ -27,7 +27,7 @@ from flyq.client.credentials.login import Login
 from flyq.client.credentials.tokens import TokenFunction
 from flyq.client.events import Notifier, OnState
 from flyq.client.group.consumer import GroupConsumer
-from flyq.client.group.heartbeats import Heartbeats
+from flyq.client.group.membership.heartbeats import Heartbeats
 from flyq.client.listener import Listener
 from flyq.client.options import Acks as Acks
 from flyq.client.options import AutoOffsetReset, Compression, ConsumerOptions, IsolationLevel

@@ -12,8 +12,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 
 from flyq.client.callback_thread import wait_for_callbacks
-from flyq.client.producer.failures import Failure, delivery_failed, raise_failures
-from flyq.client.producer.registry import OpenProducer, process_producers
+from flyq.client.producer.failures.registry import OpenProducer, process_producers
+from flyq.client.producer.failures.unread import Failure, delivery_failed, raise_failures
 from flyq.host.clock import boot_time
 from flyq.model.errors import DeliveryFailed, DeliveryTimeout, FlyqError
 

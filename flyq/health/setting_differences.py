@@ -11,8 +11,8 @@ from typing import NamedTuple
 from flyq.model.masking import mask
 from flyq.model.messages.broker import DescribeBrokerResponse, OAuthInfo, SettingInfo
 from flyq.model.reports.limits import abbreviate
-from flyq.model.setting_text import readable_value
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS, field_name
+from flyq.model.reports.setting_text import readable_value
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS, field_name
 
 _TOPIC_KEY_OF_DEFAULT = {f"log.{field_name(key)}": key for key in TOPIC_CONFIG_KEYS}
 """The topic setting for which each `log` setting is a broker's default."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 
-from flyq.model.kafka_ranges import adjust_setting
-from flyq.model.tiered_config import TIERED_DEFAULTS
+from flyq.model.settings.kafka_ranges import adjust_setting
+from flyq.model.settings.tiered_config import TIERED_DEFAULTS
 
 _log = logging.getLogger("flyq.kafka")
 

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from flyq.kafka.tables.configs import ConfigEntry, Synonym
 from flyq.metadata.image.group_configs import ASSIGNOR, HEARTBEAT_MS, SESSION_MS
 from flyq.metadata.image.share_configs import DEAD_LETTER_TOPIC, SHARE_DEFAULTS, SHARE_NUMBERS
-from flyq.model.broker_config import BROKER_CONFIG_KEYS
-from flyq.model.config_key import Kind
-from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX
 from flyq.model.messages.core import ConfigValue
-from flyq.model.topic_config import MAX_DURATION_MS, TOPIC_CONFIG_KEYS, kafka_maximum
+from flyq.model.settings.broker_config import BROKER_CONFIG_KEYS
+from flyq.model.settings.config_key import Kind
+from flyq.model.settings.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX
+from flyq.model.settings.topic_config import MAX_DURATION_MS, TOPIC_CONFIG_KEYS, kafka_maximum
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 """Kafka's codes for the types of config resources."""

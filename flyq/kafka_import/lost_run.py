@@ -20,7 +20,7 @@ from flyq.model.errors import FlyqError, InvalidRequest, MetadataConflict, Offse
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.core import NewTopic
 from flyq.model.names import group_text
-from flyq.model.topic_config import is_import_marker
+from flyq.model.settings.topic_config import is_import_marker
 
 _SKIPS = "a group without offsets can skip the copied records"
 _STATE_OR_NAME = "pass the earlier runs' file with --state, or name the topic"

@@ -26,8 +26,8 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.backup import ExportedTopic
 from flyq.model.messages.core import NewTopic
-from flyq.model.tiered_config import REMOTE_STORAGE, is_tiered
-from flyq.model.topic_config import IMPORT_MARKER_PREFIX, is_import_marker
+from flyq.model.settings.tiered_config import REMOTE_STORAGE, is_tiered
+from flyq.model.settings.topic_config import IMPORT_MARKER_PREFIX, is_import_marker
 
 _MARKER_LENGTH = 16
 _START_AGAIN = "delete the topic in FlyQ, and import it again"

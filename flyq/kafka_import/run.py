@@ -30,8 +30,8 @@ from flyq.model.errors import FlyqError, InvalidConfig, MetadataConflict, NotAut
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.core import NewTopic
 from flyq.model.names import SCHEMAS_TOPIC, is_internal
-from flyq.model.tiered_config import check_overrides
-from flyq.model.topic_config import is_import_marker
+from flyq.model.settings.tiered_config import check_overrides
+from flyq.model.settings.topic_config import is_import_marker
 
 _HIDDEN_GROUPS = "Kafka may hide groups, because its user lacks Describe on the cluster"
 _MIXED_REPLICAS = "Kafka's leader changed during the first copy of compacted records"

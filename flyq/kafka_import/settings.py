@@ -6,14 +6,14 @@ from collections.abc import Mapping
 
 from flyq.kafka_import.report import Omission
 from flyq.kafka_import.source.configs import Setting
-from flyq.model.config_input import normalize_config
-from flyq.model.config_key import Kind
 from flyq.model.errors import InvalidConfig
-from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, KAFKA_ONLY_KEYS, split_kafka_only
 from flyq.model.limits import MAX_BATCH_BYTES
-from flyq.model.retention_changes import RETENTION_KEYS
-from flyq.model.tiered_config import TIERED_DEFAULTS, split_tiered, tiered_settings
-from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_LIMIT, TOPIC_CONFIG_KEYS
+from flyq.model.settings.config_input import normalize_config
+from flyq.model.settings.config_key import Kind
+from flyq.model.settings.kafka_topic_config import ACCEPTED_KAFKA_KEYS, KAFKA_ONLY_KEYS, split_kafka_only
+from flyq.model.settings.retention_changes import RETENTION_KEYS
+from flyq.model.settings.tiered_config import TIERED_DEFAULTS, split_tiered, tiered_settings
+from flyq.model.settings.topic_config import FOREVER, MAX_DURATION_MS, MAX_LIMIT, TOPIC_CONFIG_KEYS
 
 PARTITIONER = "partitioner"
 ALWAYS_COPIED = (

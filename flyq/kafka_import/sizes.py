@@ -13,7 +13,7 @@ from flyq.kafka_import.source.cluster import Source
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import DEFAULT_REPLICATION_FACTOR
-from flyq.model.tiered_config import is_tiered
+from flyq.model.settings.tiered_config import is_tiered
 
 
 async def estimate_additions(source: Source, copies: Sequence[PartitionCopy], brokers: int) -> list[Addition]:

@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from flyq.model.errors import TopicExists
-from flyq.model.topic_config import RESTORE_INCOMPLETE
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE
 
 STANDBY = "standby"
 """The value of `RESTORE_INCOMPLETE`."""

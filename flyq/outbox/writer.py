@@ -9,7 +9,7 @@ from typing import Self
 from flyq.client import tracing
 from flyq.client.api import Client
 from flyq.client.producer.batch import Delivery
-from flyq.client.producer.transactional import TransactionalWriter
+from flyq.client.producer.transactions.writer import TransactionalWriter
 from flyq.model.errors import DeliveryTimeout
 from flyq.model.ids import TopicPartition
 from flyq.outbox.checkpoint import Checkpoint, checkpoint_key

@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol
 from flyq.model.disk_space import MIN_RECLAIM_BYTES, MIN_RECLAIM_BYTES_WHEN_FULL
 from flyq.model.limits import MIB
 from flyq.model.remote_log import RemoteLog
-from flyq.model.topic_config import FOREVER, TopicConfig
+from flyq.model.settings.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
 from flyq.storage.segment.epochs import LeaderEpochCache
 from flyq.storage.segment.retention import EXPIRED_ROLL_MS, MIN_REMAINDER_BYTES, deletable, segment_limit

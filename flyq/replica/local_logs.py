@@ -13,7 +13,7 @@ from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.errors import FlyqError, StorageFailed
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig, parse_topic_config
+from flyq.model.settings.topic_config import TopicConfig, parse_topic_config
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.peer_restarts import PeerRestarts
 from flyq.replica.core.replica import Replica

@@ -14,7 +14,7 @@ from flyq.model.messages.transaction import ProducerInfo
 from flyq.model.remote_log import RemoteLog
 from flyq.model.reports.retention_notice import size_from
 from flyq.model.request import Peer
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.replica.context import ReplicaContext
 from flyq.replica.readable import ReadOutcome, StoredBatches, StoredRead
 from flyq.replica.waiters import Watchers

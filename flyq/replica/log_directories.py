@@ -22,7 +22,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.model.ids import PartitionId, TopicPartition
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.replica.context import ReplicaContext
 from flyq.replica.partition import Partition
 from flyq.storage.files.failures import is_disk_failure

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from flyq.model.errors import InvalidConfig
-from flyq.model.tiered_config import is_tiered
+from flyq.model.settings.tiered_config import is_tiered
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.replica import Replica

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from flyq.model.errors import FlyqError, OffsetOutOfRange, StorageFull
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker
 from flyq.replica.core.messages import NONE

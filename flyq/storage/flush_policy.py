@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 
 MAX_MARKS: Final = 256
 """The most unflushed appends that are tracked individually, each with a `_Mark`. Later appends are merged into the last

@@ -13,7 +13,7 @@ from typing import Any
 
 from flyq.client.events import log
 from flyq.client.interruptions import has_program_failed
-from flyq.client.producer.exit_status import watch_exit
+from flyq.client.producer.failures.exit_status import watch_exit
 from flyq.host.concurrency import threads
 from flyq.host.concurrency.daemon_executor import DaemonExecutor
 from flyq.model.errors import ClientClosed

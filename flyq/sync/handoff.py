@@ -18,7 +18,7 @@ from flyq.sync.delivery import Delivery
 from flyq.sync.queued_record import QueuedRecord, Waits
 
 if TYPE_CHECKING:
-    from flyq.client.producer.transactional import TransactionalWriter
+    from flyq.client.producer.transactions.writer import TransactionalWriter
     from flyq.client.producer.writer import Writer
     from flyq.sync.boundary import Background
     from flyq.sync.deadline import Waiter

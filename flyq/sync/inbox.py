@@ -15,9 +15,9 @@ from functools import partial
 from flyq.client.producer import batch
 from flyq.client.producer.appender import Appender
 from flyq.client.producer.application_errors import APPLICATION_ERRORS
-from flyq.client.producer.delivery_errors import report_failed_records
-from flyq.client.producer.registry import process_producers
-from flyq.client.producer.transactional import TransactionalWriter
+from flyq.client.producer.failures.delivery_errors import report_failed_records
+from flyq.client.producer.failures.registry import process_producers
+from flyq.client.producer.transactions.writer import TransactionalWriter
 from flyq.client.producer.writer import Writer
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, UsageError
 from flyq.sync.boundary import Background

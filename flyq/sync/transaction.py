@@ -11,9 +11,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Literal, TypeVar
 
 from flyq.client.arguments import wrong_type
-from flyq.client.producer.misuse import ALREADY_OPEN, misuse
-from flyq.client.producer.transaction import ChosenOffsets, enclosing_sync_block
-from flyq.client.producer.transaction import Transaction as AsyncTransaction
+from flyq.client.producer.failures.misuse import ALREADY_OPEN, misuse
+from flyq.client.producer.transactions.transaction import ChosenOffsets, enclosing_sync_block
+from flyq.client.producer.transactions.transaction import Transaction as AsyncTransaction
 from flyq.host.concurrency import threads
 from flyq.model.errors import BufferFull, FlyqError, TransactionAborted
 from flyq.sync.connection import Connection

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.producer.results import SendResults
-from flyq.client.producer.transactional import TransactionalWriter
+from flyq.client.producer.transactions.writer import TransactionalWriter
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import Prepare, Record, RecordSerializer
 from flyq.model.errors import ClientClosed

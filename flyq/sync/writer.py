@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.callers import acting_for, current_caller
-from flyq.client.producer.exit_status import failing_exit_if_uncaught
+from flyq.client.producer.failures.exit_status import failing_exit_if_uncaught
 from flyq.client.producer.final_flush import closing_producers
 from flyq.client.producer.results import SendResults
 from flyq.client.producer.unrouted import FIRST_SEND_SECONDS

@@ -10,7 +10,7 @@ from functools import cache
 
 from flyq.client import tracing
 from flyq.client.handler_batches import BatchDeserializer
-from flyq.client.handlers.child import Channel, ChildOutput, ChildServer
+from flyq.client.handlers.isolation.child import Channel, ChildOutput, ChildServer
 from flyq.client.serialization import RecordDeserializer, RecordSerializer, wait_in_own_loop
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.concurrency.threads import new_event_loop

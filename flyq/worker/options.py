@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 from msgspec.structs import replace
 
 from flyq.client.handler_batches import Batching
-from flyq.client.handlers.contexts import ContextScope
+from flyq.client.handlers.frameworks.contexts import ContextScope
 from flyq.client.handlers.rate_limit import Rate
 from flyq.client.options import AutoOffsetReset, NewTopic, Ordering
 from flyq.client.retry import Retry

@@ -19,10 +19,10 @@ from flyq.client.admin.missing_topics import create_if_missing
 from flyq.client.api import Client
 from flyq.client.events import KINDS, StateEvent
 from flyq.client.handlers.attempts import Attempts
-from flyq.client.handlers.child_pool import ChildPool, PoolSettings
+from flyq.client.handlers.isolation.child_pool import ChildPool, PoolSettings
 from flyq.client.handlers.run import HUNG
 from flyq.client.handlers.settings import RunSettings, Supervision, TimeLimit
-from flyq.client.producer.exit_status import report_losses
+from flyq.client.producer.failures.exit_status import report_losses
 from flyq.host.children.interpreter import interpreter_options, module_command, module_environment
 from flyq.host.clock import boot_time
 from flyq.host.concurrency.daemon_executor import DaemonExecutor

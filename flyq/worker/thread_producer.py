@@ -19,8 +19,8 @@ from flyq.client.coroutines import start_returned
 from flyq.client.events import log
 from flyq.client.handlers.call import current_call
 from flyq.client.producer.checked_record import check_record
+from flyq.client.producer.failures.misuse import misuse
 from flyq.client.producer.final_flush import closing_producers
-from flyq.client.producer.misuse import misuse
 from flyq.client.producer.writer import Writer
 from flyq.client.serialization import Record, RecordSerializer, Serializer
 from flyq.host.raw import wall_ms

@@ -14,7 +14,8 @@ from flyq.client import api, records
 from flyq.client.admin import admin
 from flyq.client.consumer import consumer
 from flyq.client.group import consumer as group_consumer
-from flyq.client.producer import batch, producer, transaction
+from flyq.client.producer import batch, producer
+from flyq.client.producer.transactions import transaction
 from flyq.client.queue import job, worker
 from tools.write_sync import ROOT, TARGET, content
 

@@ -21,12 +21,12 @@ from flyq.client.listener import Listener
 from flyq.client.options import Compression, QuotaLimits, TopicConfigs
 from flyq.client.settings import OFFSET_RESET_POLICIES
 from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
-from flyq.model.config_input import normalize_config
 from flyq.model.errors import InvalidConfig, UsageError
-from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS
 from flyq.model.messages.core import ISOLATION_LEVELS
 from flyq.model.security import QUOTA_LIMITS
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS
+from flyq.model.settings.config_input import normalize_config
+from flyq.model.settings.kafka_topic_config import ACCEPTED_KAFKA_KEYS
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS
 from flyq.records.formats.compression import CODEC_NAMES
 
 pytestmark = pytest.mark.interpreted

@@ -10,7 +10,7 @@ import sys
 
 from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import TRANSACTIONAL, iter_headers, parse_header, seal
 from flyq.records.markers import marker_batch

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.log.log import Log
 from flyq.storage.segment.index_strategy import INDEX_STRATEGIES, MAX_TAG, resolve_index_strategy
 from flyq.storage.segment.segment import Segment

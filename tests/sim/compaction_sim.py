@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import StorageFailed, StorageFull
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.message import StoredRecord

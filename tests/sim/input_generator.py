@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import NamedTuple
 
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.header import BatchHeader, parse_header, stamp_producer
 from flyq.records.message import Message

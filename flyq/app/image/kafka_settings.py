@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping
 from flyq.app.config import TRANSACTION_TIMEOUT_LIMIT_MS, Override
 from flyq.app.image.kafka_variables import NUMBER, KafkaVariables, Variable
 from flyq.kafka.config_names import BROKER, KAFKA_NAMES
-from flyq.model.config_key import Kind
-from flyq.model.kafka_ranges import adjust_setting
 from flyq.model.limits import MAX_CLASSIC_SESSION_MS, OFFSETS_RETENTION_MS
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS, broker_defaults, field_name
+from flyq.model.settings.config_key import Kind
+from flyq.model.settings.kafka_ranges import adjust_setting
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS, broker_defaults, field_name
 
 _BROKER_SETTINGS = {
     "auto.create.topics.enable": "kafka.auto_create_topics",

@@ -14,7 +14,7 @@ from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.backup import ExportedTopic
 from flyq.model.names import check_topic_name
 from flyq.model.remote_description import DescribedTopic, Description
-from flyq.model.topic_config import FOREVER, effective_values
+from flyq.model.settings.topic_config import FOREVER, effective_values
 from flyq.model.units import format_size
 
 LOG_PREFIX = re.compile(r"[A-Za-z0-9_-]+/[0-9]+/([0-9]+)-[0-9a-f]+")

@@ -23,8 +23,15 @@ from flyq.model.nearest import did_you_mean
 from flyq.model.queues.share_state import restored_state
 from flyq.model.remote_log import cluster_prefix
 from flyq.model.security import ResourceKind
+from flyq.model.settings.topic_config import (
+    FOREVER,
+    FROZEN,
+    TopicConfig,
+    broker_defaults,
+    effective_values,
+    parse_topic_config,
+)
 from flyq.model.standby import standby_marker
-from flyq.model.topic_config import FOREVER, FROZEN, TopicConfig, broker_defaults, effective_values, parse_topic_config
 from flyq.registry.restoring import RestoredSchema
 
 _DEFAULT_REPLICATION_FACTOR = 3

@@ -12,8 +12,8 @@ from flyq.client.bulk.disk_space import Addition, check_room, space_warnings
 from flyq.client.bulk.remote import Remote
 from flyq.model.errors import FlyqError, UnsupportedVersion, UsageError
 from flyq.model.messages import backup as b
-from flyq.model.tiered_config import check_overrides, is_tiered
-from flyq.model.topic_config import FROZEN, parse_topic_config
+from flyq.model.settings.tiered_config import check_overrides, is_tiered
+from flyq.model.settings.topic_config import FROZEN, parse_topic_config
 from flyq.protocol import apis
 
 _AFTER_ALL_OFFSETS = 2**63 - 1

@@ -16,7 +16,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedProducer, InvalidRequest
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.model.listeners import KAFKA
-from flyq.model.topic_config import RESTORED_FROM
+from flyq.model.settings.topic_config import RESTORED_FROM
 from flyq.records.header import BatchHeader
 
 _MAX_NUMBERS = 2**PRODUCER_NUMBER_BITS

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 
 from flyq.broker.retention_defaults import RetentionDefaults
 from flyq.broker.settings import BrokerSettings
-from flyq.model.config_key import Scope
 from flyq.model.messages.broker import SettingInfo
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS, effective_values, field_name
+from flyq.model.settings.config_key import Scope
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS, effective_values, field_name
 
 _OFFSETS_RETENTION = "limits.offsets_retention_ms"
 

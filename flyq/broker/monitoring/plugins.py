@@ -20,7 +20,7 @@ from flyq.host.concurrency.tasks import WINDOW_SECONDS, start_loop
 from flyq.model.errors import InvalidConfig
 from flyq.model.plugin_status import FAILURE, PluginFailure, PluginStatus
 from flyq.model.registry import Registry
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.partitioner import PARTITIONERS
 from flyq.replica.manager import PartitionManager
 from flyq.security.validation.isolation import Isolation

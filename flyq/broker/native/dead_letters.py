@@ -18,7 +18,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB, MAX_BATCH_BYTES, MIB
 from flyq.model.messages.core import NO_EPOCH, ProducePartition, ProduceRequest, ProduceResponse
 from flyq.model.security import DEAD_LETTER_WRITER
-from flyq.model.topic_config import parse_topic_config
+from flyq.model.settings.topic_config import parse_topic_config
 from flyq.protocol.apis import PRODUCE
 from flyq.protocol.request import Handler, Peer, Reply, Request
 from flyq.records.builder import BatchBuilder, record_size

@@ -28,7 +28,7 @@ from flyq.model.names import check_topic_name, is_internal
 from flyq.model.nearest import did_you_mean
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
-from flyq.model.topic_config import NO_TIMESTAMP_LIMIT, TopicConfig, describe_config, parse_topic_config
+from flyq.model.settings.topic_config import NO_TIMESTAMP_LIMIT, TopicConfig, describe_config, parse_topic_config
 from flyq.records.rewriting.stored_form import limits_timestamps
 from flyq.security.authz.authorizer import decide
 

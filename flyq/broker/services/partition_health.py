@@ -23,7 +23,8 @@ from flyq.health.codes import (
 )
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.leaderless import describe_broker, unfenced, why_leaderless
-from flyq.model import standby, topic_config
+from flyq.model import standby
+from flyq.model.settings import topic_config
 from flyq.model.slow_broker import LAG_SECONDS
 
 

@@ -12,7 +12,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.messages.transaction import ProducerInfo
 from flyq.model.remote_log import RemoteLog
 from flyq.model.request import Peer
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.replica.directory import Offline
 from flyq.replica.driver import OutcomeReceiver

@@ -18,8 +18,8 @@ from flyq.health.facts import BrokerFacts, Facts
 from flyq.health.finding import Finding
 from flyq.health.report import BROKER_NOTICES, CLUSTER, QUEUE_LIMITS, report
 from flyq.model.errors import FlyqError
+from flyq.model.settings.topic_config import IMPORT_TEXT
 from flyq.model.standby import STANDBY_TEXT
-from flyq.model.topic_config import IMPORT_TEXT
 from flyq.program.exit_codes import EXIT_CODES, OK, UNHEALTHY
 
 if TYPE_CHECKING:

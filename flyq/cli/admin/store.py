@@ -23,7 +23,7 @@ from flyq.cli.common.progress import Progress
 from flyq.cli.common.results import Results
 from flyq.model.errors import UsageError
 from flyq.model.messages.remote import BEYOND_END
-from flyq.model.tiered_config import is_tiered
+from flyq.model.settings.tiered_config import is_tiered
 from flyq.model.units import format_size
 from flyq.program.exit_codes import EXIT_CODES, OK, UNHEALTHY
 

@@ -14,7 +14,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB, MIB
 from flyq.model.messages import core as m
-from flyq.model.topic_config import RESTORE_INCOMPLETE
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE
 from flyq.records.key_sample import KeySample
 
 if TYPE_CHECKING:

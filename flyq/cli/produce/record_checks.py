@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from flyq.model.errors import FlyqError, UsageError
+from flyq.model.settings.topic_config import parse_topic_config
 from flyq.model.timestamps import SECONDS_END, seconds_problem
-from flyq.model.topic_config import parse_topic_config
 from flyq.records.message import Message
 
 _EXPIRY_KEYS = ("cleanup.policy", "retention.ms", "retention.strategy", "share.delay.ms", "message.timestamp.type")

@@ -19,8 +19,8 @@ from flyq.client.arguments import checked_methods, to_ms
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
 from flyq.client.consumer.lag import LAG_TIMEOUT, Lag
-from flyq.client.group.offsets import as_commit_partition, as_offset, fetch_committed
-from flyq.client.group.removal import remove_members
+from flyq.client.group.membership.offsets import as_commit_partition, as_offset, fetch_committed
+from flyq.client.group.membership.removal import remove_members
 from flyq.client.options import GroupConfigs
 from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes

@@ -9,7 +9,7 @@ from flyq.client.admin.admin import Admin
 from flyq.client.options import NewTopic
 from flyq.model.errors import TopicExists, UnknownTopic
 from flyq.model.messages.core import ConfigValue
-from flyq.model.topic_config import FOREVER
+from flyq.model.settings.topic_config import FOREVER
 
 
 async def create_if_missing(admin: Admin, name: str, topic: NewTopic) -> list[str]:

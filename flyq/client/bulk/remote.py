@@ -14,7 +14,7 @@ from flyq.client.cluster.client_like import ClientLike
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
-from flyq.client.group.removal import remove_members
+from flyq.client.group.membership.removal import remove_members
 from flyq.host.filesystem import Buffer
 from flyq.model.disk_headroom import usable_bytes
 from flyq.model.errors import (

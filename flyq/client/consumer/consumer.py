@@ -38,7 +38,7 @@ from flyq.client.handlers.settings import RunSettings
 from flyq.client.options import Ordering
 from flyq.client.producer.callers import Caller
 from flyq.client.producer.producer import Producer
-from flyq.client.producer.transaction import OffsetSource
+from flyq.client.producer.transactions.transaction import OffsetSource
 from flyq.client.records import (
     AnyRecord,
     BatchHandler,

@@ -24,7 +24,7 @@ from flyq.client.events import log
 from flyq.client.handlers.call import Call, Caller, Sends, Series, current_call
 from flyq.client.handlers.callers import executor_caller, exit_fork
 from flyq.client.handlers.failure import ExecutorFailed, Failure, after_return, assess
-from flyq.client.handlers.sends import TrackedSends, Unconfirmed
+from flyq.client.handlers.output.sends import TrackedSends, Unconfirmed
 from flyq.client.handlers.settings import RunSettings, Supervision
 from flyq.client.handlers.signature import checked_handler
 from flyq.client.handlers.thread_caller import ThreadCaller

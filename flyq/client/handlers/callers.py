@@ -15,10 +15,10 @@ from functools import partial
 from typing import Any, NoReturn
 
 from flyq.client.handlers.call import Call, Caller, current_call
-from flyq.client.handlers.contexts import CallerContext, run_with
 from flyq.client.handlers.failure import ExecutorFailed, Failed, assess, describe
+from flyq.client.handlers.frameworks.contexts import CallerContext, run_with
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.producer.misuse import stop_current_run
+from flyq.client.producer.failures.misuse import stop_current_run
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.console.standard_streams import flush_standard_streams
 

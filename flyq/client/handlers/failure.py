@@ -15,8 +15,8 @@ from flyq.client.error_causes import members_of, with_causes
 from flyq.client.handler_batches import undecodable_index
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.verdict import Verdict, classify, explicit_causes, is_caused_by
-from flyq.client.producer.attempt import OUTPUT_TOPIC
-from flyq.client.producer.misuse import affects_every_record
+from flyq.client.producer.failures.misuse import affects_every_record
+from flyq.client.producer.transactions.attempt import OUTPUT_TOPIC
 from flyq.client.records import ConsumerRecord
 from flyq.client.refusals import DESTINATION, is_about_destination, is_refusal
 from flyq.client.retry import Retry

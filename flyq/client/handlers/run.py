@@ -26,7 +26,7 @@ from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.handlers.unconfirmed import UnconfirmedAttempts, UnconfirmedInputs
 from flyq.client.output_gate import OutputGate
-from flyq.client.producer.misuse import stop_current_run
+from flyq.client.producer.failures.misuse import stop_current_run
 from flyq.client.records import ConsumerRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host.clock import boot_time

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 from flyq.client.arguments import to_ms
 from flyq.client.handler_batches import Batching
 from flyq.client.handlers.call import Caller
-from flyq.client.handlers.contexts import ContextScope
 from flyq.client.handlers.failure import FailureLogger
+from flyq.client.handlers.frameworks.contexts import ContextScope
 from flyq.client.handlers.rate_limit import Rate
 from flyq.client.producer.producer import Producer
 from flyq.client.retry import Retry

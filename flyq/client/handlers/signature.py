@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.producer.misuse import misuse
+from flyq.client.producer.failures.misuse import misuse
 from flyq.model.errors import UsageError
 
 _GENERATOR = "the handler must not be a generator function, because a call would not run its body"

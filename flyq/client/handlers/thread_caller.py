@@ -13,12 +13,12 @@ from typing import Any
 
 from flyq.client.handlers.call import Call, current_call
 from flyq.client.handlers.callers import exit_fork, submit
-from flyq.client.handlers.contexts import CallerContext, RunInContext
 from flyq.client.handlers.failure import Failed, assess
-from flyq.client.handlers.remote_producer import ProducerServer, RemoteProducer, Request
-from flyq.client.handlers.sends import TrackedSends
+from flyq.client.handlers.frameworks.contexts import CallerContext, RunInContext
+from flyq.client.handlers.output.remote_producer import ProducerServer, RemoteProducer, Request
+from flyq.client.handlers.output.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.producer.misuse import misuse
+from flyq.client.producer.failures.misuse import misuse
 from flyq.client.records import AnyRecord
 from flyq.client.tracing.attempts import AttemptSpans
 from flyq.host import raw

@@ -19,9 +19,9 @@ from flyq.client.cluster.write_quota import writable_at
 from flyq.client.handlers.attempts import Attempts
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.failure import Failure
-from flyq.client.handlers.sends import TrackedSends, Unconfirmed, close_stored
+from flyq.client.handlers.output.sends import TrackedSends, Unconfirmed, close_stored
+from flyq.client.handlers.output.window import Window
 from flyq.client.handlers.settings import RunSettings
-from flyq.client.handlers.window import Window
 from flyq.client.records import ConsumerRecord
 from flyq.host.concurrency.tasks import start_loop
 from flyq.model.errors import FlyqError

@@ -17,7 +17,7 @@ from flyq.client.admin.admin import Admin
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
 from flyq.client.group.consumer import GroupConsumer
-from flyq.client.group.heartbeats import Heartbeats
+from flyq.client.group.membership.heartbeats import Heartbeats
 from flyq.client.periodic.schedule import STATE_PREFIX, Schedule
 from flyq.client.periodic.state import CLOCK_TOLERANCE_MS, FUTURE_TICK, State, adopt, after_tick
 from flyq.client.periodic.store import StateWriter, create_topic, read_states

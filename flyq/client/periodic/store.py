@@ -18,7 +18,7 @@ from flyq.client.events import log
 from flyq.client.periodic.schedule import SCHEDULE_HEADER, TICK_HEADER, Schedule
 from flyq.client.periodic.state import State
 from flyq.client.producer.producer import Producer
-from flyq.client.producer.transactional import TransactionalWriter
+from flyq.client.producer.transactions.writer import TransactionalWriter
 from flyq.client.settings import ConsumerSettings, ProducerSettings
 from flyq.model.ids import TopicPartition
 

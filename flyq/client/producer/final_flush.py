@@ -16,9 +16,9 @@ from flyq.client.cluster.silence import CHECK_SECONDS
 from flyq.client.events import log
 from flyq.client.interruptions import is_caller_interrupted, is_interruption
 from flyq.client.producer.accumulator import Accumulator
-from flyq.client.producer.exit_status import failing_exit_if_uncaught
-from flyq.client.producer.failed_records import FailedRecords
-from flyq.client.producer.failures import raise_failures
+from flyq.client.producer.failures.exit_status import failing_exit_if_uncaught
+from flyq.client.producer.failures.failed_records import FailedRecords
+from flyq.client.producer.failures.unread import raise_failures
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import SystemClock
 

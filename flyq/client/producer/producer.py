@@ -18,13 +18,13 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.appender import Appender
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.callers import Caller, current_caller, current_task
-from flyq.client.producer.exit_status import failing_exit_if_uncaught
+from flyq.client.producer.failures.exit_status import failing_exit_if_uncaught
 from flyq.client.producer.final_flush import closing_producers
 from flyq.client.producer.results import RecordLocations, SendResults
 from flyq.client.producer.send_tracing import TRACING_API, SendTracing
 from flyq.client.producer.timeout_fence import TimeoutFence
-from flyq.client.producer.transaction import Transaction
-from flyq.client.producer.transactional import TransactionalWriter
+from flyq.client.producer.transactions.transaction import Transaction
+from flyq.client.producer.transactions.writer import TransactionalWriter
 from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import RecordSerializer, preparing

@@ -13,12 +13,12 @@ from flyq.client.cluster.throttling import retry_time, write_rate
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.compressor import Compressor, defer_compression
-from flyq.client.producer.delivery_errors import report_failed_batches, warn_of_duplicates
-from flyq.client.producer.failed_records import FailedRecords
 from flyq.client.producer.failover import Failover, InFlightProduce
+from flyq.client.producer.failures.delivery_errors import report_failed_batches, warn_of_duplicates
+from flyq.client.producer.failures.failed_records import FailedRecords
+from flyq.client.producer.failures.registry import process_producers
 from flyq.client.producer.identity import IdentitySource
 from flyq.client.producer.queues import PartitionQueue
-from flyq.client.producer.registry import process_producers
 from flyq.client.producer.request_size import RequestSize
 from flyq.client.producer.timeout_fence import TimeoutFence
 from flyq.client.producer.topics import Topics

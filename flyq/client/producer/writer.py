@@ -21,12 +21,12 @@ from flyq.client.producer.appender import Appender
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, copy_without_traceback, wait_for
 from flyq.client.producer.callers import current_caller
 from flyq.client.producer.checked_record import NO_TIMESTAMP, CheckedRecord, check_record, fields_of
-from flyq.client.producer.delivery_errors import report_failed_records
-from flyq.client.producer.exit_status import watch_exit
+from flyq.client.producer.failures.delivery_errors import report_failed_records
+from flyq.client.producer.failures.exit_status import watch_exit
+from flyq.client.producer.failures.registry import OpenProducer, process_producers
 from flyq.client.producer.final_flush import FinalFlush
 from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
 from flyq.client.producer.record_checks import RecordChecks
-from flyq.client.producer.registry import OpenProducer, process_producers
 from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of, dismiss_parts
 from flyq.client.producer.sender import Sender
 from flyq.client.producer.sequences import Sequencer

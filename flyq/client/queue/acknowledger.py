@@ -11,7 +11,7 @@ from typing import NamedTuple, TypeAlias
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leader_watch import SUSPECT_SECONDS
-from flyq.client.group.member import PartitionKey
+from flyq.client.group.membership.member import PartitionKey
 from flyq.client.handlers.call import name_of, position_of
 from flyq.client.queue.locked_jobs import LockedJob, Outcome
 from flyq.client.queue.ranges import merge, split_refused

@@ -18,7 +18,7 @@ from flyq.client.cluster.leader_watch import SUSPECT_SECONDS
 from flyq.client.cluster.throttling import wait_for_quota
 from flyq.client.consumer.decode import read_run
 from flyq.client.consumer.response_size import ResponseSize
-from flyq.client.group.member import PartitionKey
+from flyq.client.group.membership.member import PartitionKey
 from flyq.client.handlers.call import position_of
 from flyq.client.queue.acknowledger import MAX_JOBS_PER_REQUEST, Acknowledger
 from flyq.client.queue.due_times import NOT_BEFORE, wait_of, wall_ms

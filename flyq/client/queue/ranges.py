@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
 
-from flyq.client.group.member import PartitionKey
+from flyq.client.group.membership.member import PartitionKey
 from flyq.client.queue.locked_jobs import LockedJob, Outcome
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import CorruptBatch

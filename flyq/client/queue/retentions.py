@@ -13,7 +13,7 @@ from flyq.client.records import AnyRecord
 from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, UsageError, error_from_code
 from flyq.model.messages.core import DescribeTopicsRequest, DescribeTopicsResponse
-from flyq.model.topic_config import parse_topic_config
+from flyq.model.settings.topic_config import parse_topic_config
 from flyq.protocol import apis
 
 _MAX_AGE_SECONDS = 5.0

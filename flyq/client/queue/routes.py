@@ -7,7 +7,7 @@ from contextlib import suppress
 from math import inf
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.group.member import PartitionKey
+from flyq.client.group.membership.member import PartitionKey
 from flyq.client.queue.shared import Shared, is_fatal
 from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, UnknownTopic

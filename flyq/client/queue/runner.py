@@ -13,15 +13,15 @@ from contextvars import Context, copy_context
 from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.group.member import PartitionKey
+from flyq.client.group.membership.member import PartitionKey
 from flyq.client.handlers.attempts import Abandoned
 from flyq.client.handlers.call import Call, is_context_unchanged, name_of, position_of
 from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.handlers.failure import ExecutorFailed, Failure, describe
 from flyq.client.handlers.outages import JobOutages
+from flyq.client.handlers.output.sends import TrackedSends
 from flyq.client.handlers.rate_limit import RateLimit
 from flyq.client.handlers.run import DEAD_LETTER_RETRY_SECONDS, PASS_SECONDS, HandlerRun, log_failure
-from flyq.client.handlers.sends import TrackedSends
 from flyq.client.handlers.settings import RunSettings
 from flyq.client.queue.due_times import wall_ms
 from flyq.client.queue.locked_jobs import PREFETCH_SECONDS, LockedJob

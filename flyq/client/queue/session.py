@@ -8,9 +8,9 @@ from concurrent.futures import Future
 from contextlib import suppress
 
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.group.heartbeats import Heartbeats
-from flyq.client.group.member import GroupMember
-from flyq.client.group.membership import Accepted, Event, HeartbeatFailed, Joined, Left, Membership
+from flyq.client.group.membership.heartbeats import Heartbeats
+from flyq.client.group.membership.member import GroupMember
+from flyq.client.group.membership.membership import Accepted, Event, HeartbeatFailed, Joined, Left, Membership
 from flyq.client.queue.driver import Driver
 from flyq.client.queue.shared import Shared
 from flyq.client.settings import ConsumerSettings

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from flyq.client.handlers.failure import Failure
-from flyq.client.handlers.sends import TrackedSends
+from flyq.client.handlers.output.sends import TrackedSends
 from flyq.client.handlers.unconfirmed import UnconfirmedAttempts, UnconfirmedInputs
 from flyq.client.queue.locked_jobs import LockedJob
 from flyq.client.queue.shared_jobs import SharedJobs

@@ -14,7 +14,7 @@ from flyq.client.arguments import checked
 from flyq.client.closing import start_closing, wait_until_closed
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import log
-from flyq.client.group.heartbeats import Heartbeats
+from flyq.client.group.membership.heartbeats import Heartbeats
 from flyq.client.handlers.call import name_of, position_of
 from flyq.client.handlers.run import report_abandoned
 from flyq.client.handlers.settings import RunSettings, TimeLimit

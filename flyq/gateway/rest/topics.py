@@ -27,7 +27,7 @@ from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
 from flyq.model.messages import core as m
 from flyq.model.messages import index as i
-from flyq.model.setting_text import changed_first, readable_value
+from flyq.model.reports.setting_text import changed_first, readable_value
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
 from flyq.protocol.request import Handler

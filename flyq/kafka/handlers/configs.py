@@ -24,7 +24,6 @@ from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import configs as t
 from flyq.model import errors as e
-from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS
 from flyq.model.limits import (
     DEFAULT_REPLICATION_FACTOR,
     MAX_CLASSIC_SESSION_MS,
@@ -38,7 +37,8 @@ from flyq.model.messages import kafka_admin as ka
 from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages.offset import GroupResult
 from flyq.model.security import CLUSTER, ResourceKind
-from flyq.model.topic_config import RESTORE_INCOMPLETE, TOPIC_CONFIG_KEYS
+from flyq.model.settings.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE, TOPIC_CONFIG_KEYS
 
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 # The defaults of some read-only broker settings. Any other value is reported with the origin "broker".

@@ -23,8 +23,8 @@ from flyq.metadata.image.records import BackupRecorded, ConfigsChanged, Record
 from flyq.metadata.image.replay import replay_all
 from flyq.model.errors import InvalidRequest, MetadataConflict, TopicExists
 from flyq.model.feature_levels import BACKUP_LEVEL, SKIP_EPOCHS_LEVEL, STANDBY_LEVEL, WAITING_CONSUMERS_LEVEL
+from flyq.model.settings.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 from flyq.model.standby import FAILOVER, STANDBY, is_standby, marker_conflict, no_longer_standby
-from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 
 
 def record_backup(image: MetadataImage, index: int, command: RecordBackup) -> Decision:

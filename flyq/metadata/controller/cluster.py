@@ -20,9 +20,9 @@ from flyq.metadata.controller.configs import altered_configs
 from flyq.metadata.controller.decision import Decision, apply_min_insync
 from flyq.metadata.image.image import MetadataImage, ProducerIds
 from flyq.metadata.image.records import BrokerConfigsChanged, ClusterConfigsChanged, ProducerIdsChanged, Record
-from flyq.model.broker_config import ALL_BROKERS, checked_broker_configs
 from flyq.model.errors import InvalidRequest, UnknownBroker
 from flyq.model.feature_levels import BROKER_CONFIG_LEVEL
+from flyq.model.settings.broker_config import ALL_BROKERS, checked_broker_configs
 
 MAX_REMEMBERED_EPOCHS = 10_000
 """The most producers whose epoch is stored. An evicted producer gets a new id at its next epoch bump, which is safe."""

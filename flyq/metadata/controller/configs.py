@@ -7,16 +7,16 @@ from collections.abc import Mapping
 from flyq.metadata.commands.commands import AlterClusterConfigs, AlterTopicConfigs
 from flyq.model.errors import InvalidConfig, MetadataConflict
 from flyq.model.feature_levels import KAFKA_LEVEL, TIERED_LEVEL
-from flyq.model.kafka_topic_config import (
+from flyq.model.nearest import did_you_mean
+from flyq.model.settings.kafka_topic_config import (
     KAFKA_ONLY_KEYS,
     RECORD_SETTINGS,
     is_storable,
     required_feature_level,
     split_kafka_only,
 )
-from flyq.model.nearest import did_you_mean
-from flyq.model.tiered_config import TIERED_DEFAULTS, split_tiered
-from flyq.model.topic_config import SHARE_DELAY_MS, TOPIC_CONFIG_KEYS, TOPIC_ONLY_KEYS, canonical_config
+from flyq.model.settings.tiered_config import TIERED_DEFAULTS, split_tiered
+from flyq.model.settings.topic_config import SHARE_DELAY_MS, TOPIC_CONFIG_KEYS, TOPIC_ONLY_KEYS, canonical_config
 
 
 def altered_configs(

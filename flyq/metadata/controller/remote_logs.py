@@ -25,8 +25,8 @@ from flyq.model.errors import InvalidConfig, InvalidRequest, MetadataConflict, N
 from flyq.model.feature_levels import TIERED_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.remote_log import RemoteLog, RemoteObject, cluster_prefix
-from flyq.model.tiered_config import DELETE_ON_DISABLE, REMOTE_STORAGE, is_tiered
-from flyq.model.topic_config import RESTORE_INCOMPLETE
+from flyq.model.settings.tiered_config import DELETE_ON_DISABLE, REMOTE_STORAGE, is_tiered
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE
 
 
 def uses_store(image: MetadataImage) -> bool:

@@ -32,8 +32,8 @@ from flyq.model.errors import (
 from flyq.model.feature_levels import KAFKA_LEVEL, RESTORE_LEVEL, UNDERSCORE_TOPICS_LEVEL
 from flyq.model.limits import MAX_PARTITIONS_PER_CLUSTER, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.names import check_topic_name, is_internal
-from flyq.model.tiered_config import is_tiered
-from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
+from flyq.model.settings.tiered_config import is_tiered
+from flyq.model.settings.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 
 
 def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Decision:

@@ -6,8 +6,8 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.model import broker_config as keys
 from flyq.model.ids import PartitionId
+from flyq.model.settings import broker_config as keys
 
 
 class Rates(NamedTuple):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Protocol
 
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 
 NOTICE_RATIO = 0.5
 """The Prometheus alerts FlyqDeadLettersExpiring, FlyqJobsExpiring and FlyqRecordsExpiring have the same threshold."""

@@ -12,7 +12,7 @@ from itertools import islice
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidBatch, RecordTooLarge
 from flyq.model.limits import MAX_BATCH_BYTES
-from flyq.model.topic_config import NO_TIMESTAMP_LIMIT, TopicConfig
+from flyq.model.settings.topic_config import NO_TIMESTAMP_LIMIT, TopicConfig
 from flyq.records.checks.record_check import MAX_REPORTED_RECORDS
 from flyq.records.decoding.bounded import build_batch, open_body
 from flyq.records.formats import body as native_body

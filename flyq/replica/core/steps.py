@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.replica.core.messages import NONE
 from flyq.storage.compaction.cleaner import PreparedSwap

@@ -21,7 +21,7 @@ from flyq.model.remote_description import (
     encode_description,
 )
 from flyq.model.remote_log import RemoteLog
-from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM, broker_defaults
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM, broker_defaults
 from flyq.remote.checked_store import CheckedStore
 
 _log = logging.getLogger("flyq.remote")

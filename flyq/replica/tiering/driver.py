@@ -30,7 +30,7 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import PartitionId
 from flyq.model.remote_log import RemoteObject, object_name
-from flyq.model.tiered_config import is_tiered
+from flyq.model.settings.tiered_config import is_tiered
 from flyq.records.object_format import EncodedObject
 from flyq.remote.checked_store import CheckedStore
 from flyq.remote.eviction import Eviction, share_shortfalls

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from flyq.model.plugin_status import PluginStatus
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.isolation.transactions import NONE_OPEN
 from flyq.storage.compaction.strategy import CompactionView, segments_to_compact
 from flyq.storage.files.log_types import SegmentInfo

@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol
 
 from flyq.model.plugin_status import PluginStatus
 from flyq.model.registry import Registry
-from flyq.model.topic_config import FOREVER, TopicConfig
+from flyq.model.settings.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
 from flyq.storage.segment.retention import deletable, segment_count
 

@@ -17,7 +17,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 from flyq.model.plugin_status import PluginStatus
-from flyq.model.topic_config import FOREVER, TopicConfig
+from flyq.model.settings.topic_config import FOREVER, TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassSource, PreparedSwap

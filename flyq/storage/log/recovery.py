@@ -17,7 +17,7 @@ from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptLog, CorruptState
 from flyq.model.plugin_status import PluginStatus
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.compaction.swap import SWAP_SUFFIX, compacted_end, complete_swap
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import RecoveryPoint, RecoveryReport

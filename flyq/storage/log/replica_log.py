@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.records.isolation.transactions import OpenTransaction
 from flyq.storage.files.log_types import AppendResult, ReadResult

@@ -13,7 +13,7 @@ import msgspec
 from flyq.model.errors import InvalidConfig
 from flyq.model.plugin_status import PluginStatus
 from flyq.model.registry import Registry, WrongResult
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 
 Wants: TypeAlias = Callable[["Candidate"], bool]
 """Returns whether a batch gets an index entry. Must be deterministic, so that a rebuild selects the same entries."""

@@ -13,7 +13,7 @@ from flyq.model.disk_space import MIN_RECLAIM_BYTES, min_reclaim_bytes
 from flyq.model.limits import MIB
 from flyq.model.plugin_status import PluginStatus
 from flyq.model.registry import Registry, integer_result
-from flyq.model.topic_config import BUILT_IN_RETENTION, FOREVER, TopicConfig
+from flyq.model.settings.topic_config import BUILT_IN_RETENTION, FOREVER, TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
 
 MAX_SEGMENTS_PER_STEP = 64

@@ -12,7 +12,7 @@ import msgspec
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptLog, CorruptState, ForeignFolder, UnknownPartition
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records

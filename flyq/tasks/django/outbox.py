@@ -15,7 +15,7 @@ from flyq.client.tracing import current_headers
 from flyq.host.clock import boot_time
 from flyq.model.errors import FlyqError, RecordTooLarge
 from flyq.model.limits import KIB
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import record_size
 from flyq.tasks.django.connection import Connection, with_connection
 from flyq.tasks.django.options import Options

@@ -15,7 +15,7 @@ import pytest
 
 import flyq
 from flyq.client.handlers.call import current_call
-from flyq.client.producer.misuse import stop_current_run
+from flyq.client.producer.failures.misuse import stop_current_run
 from tests.support.timeouts import HANG_SECONDS
 
 pytestmark = pytest.mark.slow

@@ -15,7 +15,7 @@ import sqlalchemy as sa
 from flask_sqlalchemy import SQLAlchemy
 
 import flyq
-from flyq.client.handlers.discarded_changes import ChangeWatch
+from flyq.client.handlers.frameworks.discarded_changes import ChangeWatch
 from tests.support.timeouts import HANG_SECONDS
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ import pytest
 
 import flyq
 from flyq import TopicPartition
-from flyq.client.group.runner import Runner
+from flyq.client.group.run.runner import Runner
 from tests.support.timeouts import HANG_SECONDS
 from tests.support.transactions.client import wait_for_slow_responses
 from tests.support.waiting import until

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 import flyq
-from flyq.client.group.passes import PassRunner
+from flyq.client.group.run.passes import PassRunner
 from tests.conformance.handlers.application import TOO_LARGE
 from tests.support.clients import plain_runner
 from tests.support.seed import SEED
@@ -114,7 +114,7 @@ async def test_both_runners_give_the_same_results(flyq_broker, monkeypatch, mode
     plans = make_plans(Random(f"{SEED} {mode} {concurrency}"))
     options = {"ordering": ordering, "concurrency": concurrency}
     wait_for_slow_responses(monkeypatch)
-    monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", HANG_SECONDS)
+    monkeypatch.setattr("flyq.client.group.run.passes.PASS_SECONDS", HANG_SECONDS)
     # Otherwise two unusual records in a row would give each remaining record a task, as the plain runner does.
     always = property(lambda _: True, lambda *_: None)
     monkeypatch.setattr(PassRunner, "_previous_pass_was_useful", always, raising=False)

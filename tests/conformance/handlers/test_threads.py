@@ -10,8 +10,8 @@ from random import Random
 import pytest
 
 import flyq
-from flyq.client.group.pauses import Pauses
-from flyq.client.group.runner import Runner
+from flyq.client.group.run.pauses import Pauses
+from flyq.client.group.run.runner import Runner
 from flyq.host.concurrency.daemon_executor import DaemonExecutor
 from tests.support.seed import SEED
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
@@ -36,7 +36,7 @@ def client(flyq_broker):
 @pytest.fixture
 def always_short(monkeypatch):
     """Otherwise a busy machine would make calls long, and end each series after a few."""
-    monkeypatch.setattr("flyq.client.group.call_lengths.SHORT_SECONDS", HANG_SECONDS)
+    monkeypatch.setattr("flyq.client.group.run.call_lengths.SHORT_SECONDS", HANG_SECONDS)
     monkeypatch.setattr("flyq.client.handlers.thread_caller._SERIES_SECONDS", HANG_SECONDS)
 
 

@@ -26,8 +26,8 @@ class DatabaseDownError(Exception):
 async def client(flyq_broker, monkeypatch):
     monkeypatch.setattr("flyq.client.handlers.outages.MIN_RETRY_SECONDS", 0.001)
     monkeypatch.setattr("flyq.client.handlers.run._CHECK_SECONDS", 0.01)
-    monkeypatch.setattr("flyq.client.group.runner._REVOCATION_CHECK_SECONDS", 0.01)
-    monkeypatch.setattr("flyq.client.group.runner._MIN_OUTSTANDING", LIMIT)
+    monkeypatch.setattr("flyq.client.group.run.runner._REVOCATION_CHECK_SECONDS", 0.01)
+    monkeypatch.setattr("flyq.client.group.run.runner._MIN_OUTSTANDING", LIMIT)
     async with flyq.connect(flyq_broker.bootstrap_servers) as client, asyncio.timeout(HANG_SECONDS):
         await client.admin.create_topics({"in": {"num_partitions": 2}, "dead": {"num_partitions": 1}})
         yield client
@@ -417,8 +417,8 @@ async def test_fewer_records_are_polled_once_many_are_parked(client, monkeypatch
     async def parked(count):
         await until(lambda: consumer._runner and len(consumer._runner.parked_partitions()) == count)
 
-    monkeypatch.setattr("flyq.client.group.waiting_partitions.MAX_PARKED_RECORDS", 0)
-    monkeypatch.setattr("flyq.client.group.waiting_partitions.REDUCED_LIMIT", reduced)
+    monkeypatch.setattr("flyq.client.group.run.waiting_partitions.MAX_PARKED_RECORDS", 0)
+    monkeypatch.setattr("flyq.client.group.run.waiting_partitions.REDUCED_LIMIT", reduced)
     await client.admin.create_topics({"wide": {"num_partitions": 3}})
     consumer = client.consumer("wide", group_id="g", auto_offset_reset="earliest")
     async with running(consumer, handle, concurrency=2), client.producer() as producer:

@@ -13,7 +13,7 @@ from flyq.broker.services.coordination.offset_rewinder import OffsetRewinder
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import LogTruncated, MetadataConflict
 from flyq.model.ids import TopicPartition
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from tests.support.storage.sim_filesystem import SimFileSystem
 from tests.support.waiting import until
 

@@ -20,7 +20,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model import limits
 from flyq.model.errors import CorruptState, PartitionOffline
 from flyq.model.index_fields import MAX_FIELD_TEXT
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name
 from tests.support.storage.running_copy import copy_running
 from tests.support.waiting import until
 

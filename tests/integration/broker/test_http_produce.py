@@ -23,7 +23,7 @@ from flyq.model import limits
 from flyq.model.errors import InvalidRequest, NotEnoughReplicas, NotLeader, RecordTooLarge, RequestTimedOut
 from flyq.model.messages import core as m
 from flyq.model.request import Reply
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 
 
 async def post(rig: Any, body: Any, topic: str = "t", headers: Any = None, **options: Any) -> tuple[int, Any]:

@@ -15,7 +15,7 @@ from flyq.kafka.tables import topics as t
 from flyq.model.errors import CorruptState
 from flyq.model.messages.cluster import DescribeConfigsRequest, DescribeConfigsResponse
 from flyq.model.messages.core import ConfigValue
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.protocol import apis
 from tests.support.backup.backups import back_up
 from tests.support.clusters.cluster import ProcessCluster

@@ -15,7 +15,7 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageSection
 from flyq.client.producer.producer import Producer
 from flyq.model.errors import FlyqError, StorageFailed
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.replica.partition import Partition
 from tests.support.brokers.disk_faults import Gate, manager_of
 from tests.support.storage.sim_filesystem import SimFileSystem

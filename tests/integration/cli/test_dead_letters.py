@@ -18,7 +18,7 @@ import pytest
 
 from flyq import Retry, connect, sync
 from flyq.client.admin.admin import Admin
-from flyq.client.producer.transaction import Transaction
+from flyq.client.producer.transactions.transaction import Transaction
 from flyq.dead_letters import plan, reading, settling
 from flyq.dead_letters.reading import LetterReader
 from flyq.dead_letters.replays import Destination

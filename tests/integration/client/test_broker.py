@@ -14,7 +14,7 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.broker.services.coordination.groups import GroupHandlers
 from flyq.client.api import Client
-from flyq.client.group.offsets import fetch_committed, store_start_offsets
+from flyq.client.group.membership.offsets import fetch_committed, store_start_offsets
 from flyq.model import errors as e
 from flyq.testing import FlyqBroker
 from tests.support.clients.fake_broker import Events

@@ -10,7 +10,8 @@ import pytest
 
 import flyq
 from flyq import Client, ConsumerRecord, Retry
-from flyq.client.group import exactly_once, rejections
+from flyq.client.group.exactly_once import driver as exactly_once
+from flyq.client.group.exactly_once import rejections
 from flyq.model import errors as e
 from flyq.testing import FlyqBroker
 from tests.support.timeouts import HANG_SECONDS

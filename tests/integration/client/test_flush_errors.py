@@ -116,7 +116,7 @@ def call(callers):
 
 @pytest.fixture
 def no_repeats(monkeypatch):
-    monkeypatch.setattr("flyq.client.producer.failed_records._REPEAT_SECONDS", 0)
+    monkeypatch.setattr("flyq.client.producer.failures.failed_records._REPEAT_SECONDS", 0)
 
 
 def close(producer):

@@ -166,7 +166,7 @@ async def test_handlers_do_not_inherit_context_variables(client):
 
 @pytest.mark.slow
 async def test_run_shares_tasks_again_after_a_handler_has_suspended(monkeypatch):
-    monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", HANG_SECONDS)
+    monkeypatch.setattr("flyq.client.group.run.passes.PASS_SECONDS", HANG_SECONDS)
     tasks, done = [], asyncio.Event()
 
     async def handle(record):

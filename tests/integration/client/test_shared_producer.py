@@ -99,7 +99,7 @@ def failed_records(service):
 
 @pytest.fixture
 def end_repeats(monkeypatch):
-    return partial(monkeypatch.setattr, "flyq.client.producer.failed_records._REPEAT_SECONDS", 0)
+    return partial(monkeypatch.setattr, "flyq.client.producer.failures.failed_records._REPEAT_SECONDS", 0)
 
 
 @pytest.mark.parametrize("api", WAYS)

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 import flyq
-from flyq.client.producer.transactional import TransactionalWriter
+from flyq.client.producer.transactions.writer import TransactionalWriter
 from flyq.errors import FencedProducer, FlyqError, RecordTooLarge, TransactionAborted, UsageError
 
 pytestmark = pytest.mark.slow

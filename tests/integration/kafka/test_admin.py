@@ -19,7 +19,7 @@ from flyq.kafka.tables import configs as c
 from flyq.kafka.tables import topics as t
 from flyq.kafka.tables import users as u
 from flyq.kafka.tables.handshake import ApiVersionsRequest
-from flyq.model.kafka_topic_config import UNSTORED_KEYS
+from flyq.model.settings.kafka_topic_config import UNSTORED_KEYS
 from tests.support.kafka.admin_requests import alter, codes, values
 from tests.support.kafka.listener import RawClient, kafka_broker, raw_client
 from tests.support.kafka.requests import batch, produce_request

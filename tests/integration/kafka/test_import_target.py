@@ -15,10 +15,10 @@ from flyq.kafka.tables import list_offsets as o
 from flyq.kafka.tables import topics as t
 from flyq.metadata.controller.configs import checked_configs
 from flyq.model.feature_levels import SHARE_GROUPS_LEVEL
-from flyq.model.kafka_topic_config import LONG_MAX, UNSTORED_KEYS
 from flyq.model.messages import backup as b
 from flyq.model.messages import core as m
-from flyq.model.topic_config import IMPORT_MARKER_PREFIX
+from flyq.model.settings.kafka_topic_config import LONG_MAX, UNSTORED_KEYS
+from flyq.model.settings.topic_config import IMPORT_MARKER_PREFIX
 from flyq.protocol import apis
 from tests.support.backup.backups import admin_command
 from tests.support.kafka.listener import kafka_broker, raw_client

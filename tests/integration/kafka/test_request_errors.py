@@ -22,7 +22,7 @@ from flyq.model.messages.transaction import InitTransactionsRequest
 from flyq.model.queues.share_pages import encode_page
 from flyq.model.queues.share_runs import Run, encode_runs
 from flyq.model.security import Operation, ResourceKind
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from tests.support.brokers.evictions import tiered_broker

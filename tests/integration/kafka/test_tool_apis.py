@@ -13,7 +13,7 @@ from flyq.kafka.tables import reassignments as m
 from flyq.kafka.tables import replicas as r
 from flyq.kafka.tables import topics as t
 from flyq.kafka.tables.produce import InitProducerIdRequest
-from flyq.model.broker_config import FOLLOWER_RATE, FOLLOWER_REPLICAS, LEADER_RATE, LEADER_REPLICAS
+from flyq.model.settings.broker_config import FOLLOWER_RATE, FOLLOWER_REPLICAS, LEADER_RATE, LEADER_REPLICAS
 from tests.support.kafka.admin_requests import QUORUM, alter, codes, values
 from tests.support.kafka.listener import KafkaCluster, kafka_broker, raw_client
 from tests.support.kafka.requests import batch, produce_request, produced

@@ -6,7 +6,7 @@ import functools
 import pytest
 
 import flyq
-from flyq.client.handlers.remote_producer import AsyncRemoteProducer, RemoteProducer
+from flyq.client.handlers.output.remote_producer import AsyncRemoteProducer, RemoteProducer
 from flyq.client.records import RecordMetadata
 
 

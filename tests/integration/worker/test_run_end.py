@@ -36,7 +36,7 @@ async def run_one(consumer: flyq.Consumer, **options: Any) -> None:
 
 
 async def test_manual_commits_resume_after_a_run(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.client.group.runner._COMMIT_SECONDS", HANG_SECONDS)
+    monkeypatch.setattr("flyq.client.group.run.runner._COMMIT_SECONDS", HANG_SECONDS)
     async with client.consumer("jobs", enable_auto_commit=False, auto_commit_interval_ms=10, **GROUP) as consumer:
         await run_one(consumer)
         await client.producer().send_and_wait("jobs", b"v")

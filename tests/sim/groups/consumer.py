@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flyq.client.group.member import (
+from flyq.client.group.membership.member import (
     Assigned,
     FindCoordinator,
     GroupMember,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flyq.client.group.member import State
+from flyq.client.group.membership.member import State
 from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic, DeleteTopic
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic, DeleteGroup, OffsetReset, ResetOffsets, SetGroup
 from flyq.metadata.image.group_image import GroupState

@@ -8,7 +8,7 @@ from __future__ import annotations
 from itertools import count
 from typing import Any
 
-from flyq.client.group.member import State
+from flyq.client.group.membership.member import State
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.handover import Handover
 from flyq.groups.members import MemberResponse, Output, Wait

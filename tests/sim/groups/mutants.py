@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 import msgspec
 
-from flyq.client.group.member import GroupMember
+from flyq.client.group.membership.member import GroupMember
 from flyq.groups import coordinator as coordinator_module
 from flyq.groups.active import ActiveGroup
 from flyq.groups.classic import coordinator as classic

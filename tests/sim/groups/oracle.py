@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flyq.client.group.member import State
+from flyq.client.group.membership.member import State
 from flyq.metadata.commands import group_commands as g
 from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic, DeleteTopic
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, OffsetsPartition, total_group_cost

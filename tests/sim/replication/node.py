@@ -19,7 +19,7 @@ from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, StorageFailed, StorageFull
 from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig, parse_topic_config
+from flyq.model.settings.topic_config import TopicConfig, parse_topic_config
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.outputs import Now

@@ -34,7 +34,7 @@ from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import CorruptLog, LeaseExpired, NotReady, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.remote_log import RemoteLog, RemoteObject, object_end, object_name
-from flyq.model.tiered_config import DELETE_ON_DISABLE, LOCAL_RETENTION_BYTES, REMOTE_STORAGE, is_tiered
+from flyq.model.settings.tiered_config import DELETE_ON_DISABLE, LOCAL_RETENTION_BYTES, REMOTE_STORAGE, is_tiered
 from flyq.records.header import parse_header
 from flyq.remote import checked_store, eviction, planner
 from flyq.remote.eviction import Eviction, Reason, StoreStatus

@@ -8,7 +8,7 @@ from typing import Any
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.ids import PartitionId
 from flyq.model.reports.retention_notice import size_from
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.readable import StoredBatches, StoredRead
 from flyq.replica.waiters import Watchers

@@ -1,6 +1,6 @@
 """What a consumer may do in a given state of its `GroupMember`."""
 
-from flyq.client.group.member import GroupMember, PartitionKey, State
+from flyq.client.group.membership.member import GroupMember, PartitionKey, State
 
 
 def may_deliver(member: GroupMember, partition: PartitionKey, now: float) -> bool:

@@ -14,7 +14,7 @@ from flyq.metadata.image.delta import Delta, PartitionChange
 from flyq.metadata.image.image import PartitionState, TopicState
 from flyq.model.errors import FlyqError, LogClosed
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.checks.validation import check_produced
 from flyq.records.message import Message

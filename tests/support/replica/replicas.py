@@ -10,7 +10,7 @@ from flyq.metadata.commands.commands import AlterTopicConfigs, CreateTopic, Regi
 from flyq.metadata.image.image import PartitionState
 from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.replica.core.messages import OK, PartitionAck, PartitionPush

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.storage.compaction.cleaner import CompactionPass

@@ -7,7 +7,7 @@ from functools import partial
 
 from flyq.model.errors import LogClosed
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.journal.file import MIN_JOURNAL_BYTES

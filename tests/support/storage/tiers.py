@@ -4,7 +4,7 @@ from itertools import pairwise
 
 from flyq.model.limits import MIB
 from flyq.model.remote_log import RemoteLog, RemoteObject
-from flyq.model.topic_config import parse_topic_config
+from flyq.model.settings.topic_config import parse_topic_config
 from flyq.remote.planner import Tiers
 from flyq.storage.files.log_types import SegmentInfo
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from flyq import Client
-from flyq.client.producer import transaction_driver
+from flyq.client.producer.transactions import driver as transaction_driver
 from flyq.model.errors import ConnectionLost
 from flyq.protocol import apis
 from flyq.testing import FlyqBroker

@@ -5,8 +5,8 @@ import pytest
 from flyq.app.config import KEYS, NAMED_SECTIONS, BrokerConfig
 from flyq.app.config_agreement import EQUAL, EQUAL_FOR_CLIENTS, LOCAL, PER_BROKER
 from flyq.app.config_values import Key, boolean
-from flyq.model.config_key import Scope
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS, field_name
+from flyq.model.settings.config_key import Scope
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS, field_name
 
 DEFINITIONS = KEYS | {
     f"{prefix}.name.{field}": key for prefix, named in NAMED_SECTIONS.items() for field, key in named.keys.items()

@@ -12,11 +12,11 @@ from flyq.kafka_import.source.configs import Setting
 from flyq.kafka_import.source.groups import SourceGroup, SourceOffset
 from flyq.kafka_import.source.logs import SourceLog
 from flyq.kafka_import.state import StateFile, TopicState
-from flyq.model.kafka_topic_config import LONG_MAX
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.messages.backup import ExportedGroup, ExportedOffset, ExportedTopic
 from flyq.model.messages.core import NewTopic
-from flyq.model.topic_config import MAX_DURATION_MS, effective_values
+from flyq.model.settings.kafka_topic_config import LONG_MAX
+from flyq.model.settings.topic_config import MAX_DURATION_MS, effective_values
 from tests.support.kafka.batches import kafka_batch, sample
 
 TP = TopicPartition("t", 0)

@@ -9,14 +9,14 @@ import flyq
 from flyq.app.config_values import topic_default
 from flyq.kafka.config_names import BROKER, GROUP, TOPIC, config_entries
 from flyq.metadata.controller.configs import checked_configs
-from flyq.model.config_input import normalize_config
-from flyq.model.config_key import Kind, Scope
 from flyq.model.errors import ConfigError, InvalidConfig
 from flyq.model.feature_levels import HIGHEST_LEVEL
-from flyq.model.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX, RECORD_SETTINGS, is_storable
 from flyq.model.messages.core import ConfigValue
-from flyq.model.retention_changes import RETENTION_KEYS, losses
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, effective_values, field_name
+from flyq.model.settings.config_input import normalize_config
+from flyq.model.settings.config_key import Kind, Scope
+from flyq.model.settings.kafka_topic_config import ACCEPTED_KAFKA_KEYS, LONG_MAX, RECORD_SETTINGS, is_storable
+from flyq.model.settings.retention_changes import RETENTION_KEYS, losses
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, effective_values, field_name
 
 DEFAULTS = effective_values({})
 FIELD_TYPES = get_type_hints(TopicConfig)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.model.config_input import normalize_config
-from flyq.model.config_key import Kind
 from flyq.model.messages.core import ConfigValue
-from flyq.model.setting_text import changed_first, readable_value, with_readable_value
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS, effective_values
+from flyq.model.reports.setting_text import changed_first, readable_value, with_readable_value
+from flyq.model.settings.config_input import normalize_config
+from flyq.model.settings.config_key import Kind
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS, effective_values
 from flyq.model.units import exact_duration, parse_duration_ms
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MAX_BATCH_BYTES
-from flyq.model.topic_config import (
+from flyq.model.settings.topic_config import (
     TIERED_FIELDS,
     TOPIC_CONFIG_KEYS,
     TopicConfig,

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.model.errors import InvalidBatch, RecordTooLarge
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.formats.compression import codec_name, codec_number
 from flyq.records.header import MAGIC, MAGIC_KAFKA, TIMESTAMP_LOG_APPEND, check_batch, parse_header, seal

@@ -23,7 +23,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.model.limits import MIB
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.checks.validation import check_produced
 from flyq.records.header import TRANSACTIONAL, parse_header, seal

@@ -14,7 +14,7 @@ from flyq.metadata.image.remote_image import RemoteImage
 from flyq.metadata.image.replay import replay
 from flyq.model.limits import MIB
 from flyq.model.remote_log import RemoteLog, RemoteObject
-from flyq.model.topic_config import FOREVER
+from flyq.model.settings.topic_config import FOREVER
 from flyq.replica.retention import Retention
 from flyq.replica.tiering.driver import Tiering
 from flyq.storage.segment import retention as strategies

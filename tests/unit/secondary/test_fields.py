@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from flyq.model.errors import ConfigError, InvalidConfig
 from flyq.model.index_fields import canonical_index_fields, index_fields, parse_index_field
-from flyq.model.topic_config import canonical_config
+from flyq.model.settings.topic_config import canonical_config
 from flyq.records.formats.body import Columns
 from flyq.secondary.fields import MAX_DOCUMENT, MAX_JSON_DEPTH, MAX_TERMS_PER_RECORD, Extractor
 

@@ -12,7 +12,7 @@ from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.index_fields import index_fields
 from flyq.model.limits import MIB
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.decoding import slices
 from flyq.records.header import iter_headers, parse_header

@@ -12,7 +12,7 @@ import pytest
 from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.index_fields import index_fields
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.decoding import budget
 from flyq.records.formats.compression import codec_number

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.model.errors import CorruptLog
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
 from flyq.records.message import Message

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.limits import MIB
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.flush_policy import MAX_MARKS, FlushPolicy, needs_unflushed_marker
 
 

@@ -9,7 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 from flyq.model.errors import LogClosed, StorageFailed
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.header import iter_headers
 from flyq.records.message import Message

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from flyq.broker.services.admin import restore
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import hole_batch
 from flyq.records.header import (
     CONTROL,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import TRANSACTIONAL, parse_header, seal
 from flyq.records.markers import marker_batch

@@ -36,7 +36,7 @@ from flyq.model.names import group_text
 from flyq.model.reports.lag_rules import Usage
 from flyq.model.reports.limits import abbreviate
 from flyq.model.reports.retention_notice import deleted_offsets
-from flyq.model.topic_config import RESTORED_FROM
+from flyq.model.settings.topic_config import RESTORED_FROM
 from flyq.records.header import iter_headers
 
 _log = logging.getLogger("flyq.broker")

@@ -32,7 +32,7 @@ from flyq.model.messages.cluster import (
 from flyq.model.messages.core import BrokerInfo, ConfigValue
 from flyq.model.messages.kafka_cluster import DescribeQuorumRequest, DescribeQuorumResponse
 from flyq.model.request import Reply, ServiceRequest
-from flyq.model.topic_config import describe_config
+from flyq.model.settings.topic_config import describe_config
 from flyq.security.validation.isolation import Isolation
 
 

@@ -12,7 +12,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.messages import remote as rm
 from flyq.model.reports.limits import abbreviate
 from flyq.model.request import Reply, ServiceRequest
-from flyq.model.tiered_config import DELETE_ON_DISABLE, REMOTE_STORAGE, is_tiered
+from flyq.model.settings.tiered_config import DELETE_ON_DISABLE, REMOTE_STORAGE, is_tiered
 
 _MAX_NAMED_TOPICS = 10
 _DROPS_AT_ONCE = 64

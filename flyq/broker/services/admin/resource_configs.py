@@ -11,15 +11,15 @@ from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR, NUMERIC_CONFIGS, RETENTION_MS
 from flyq.metadata.image.share_configs import SHARE_DEFAULTS
-from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, UNLIMITED
 from flyq.model.errors import FlyqError
-from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS
 from flyq.model.messages import kafka_admin as ka
 from flyq.model.messages.core import ConfigValue, error_fields
 from flyq.model.messages.kafka_cluster import BrokerResource
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import ResourceKind
-from flyq.model.topic_config import describe_config
+from flyq.model.settings.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, UNLIMITED
+from flyq.model.settings.kafka_topic_config import KAFKA_ONLY_KEYS
+from flyq.model.settings.topic_config import describe_config
 
 _REFRESH_SECONDS = 1.0
 _GROUP_DEFAULTS = {ASSIGNOR: DEFAULT_ASSIGNOR} | {key: str(default) for key, (default, _, _) in NUMERIC_CONFIGS.items()}

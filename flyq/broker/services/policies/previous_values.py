@@ -16,7 +16,7 @@ from flyq.model.messages.kafka_cluster import AlterBrokerConfigsRequest
 from flyq.model.messages.offset import AlterGroupRequest
 from flyq.model.messages.security import AlterQuotaRequest
 from flyq.model.quota_subjects import canonical_subject
-from flyq.model.topic_config import effective_values
+from flyq.model.settings.topic_config import effective_values
 
 
 def previous_values(message: object, image: MetadataImage, topic_defaults: Mapping[str, str]) -> str:

@@ -23,7 +23,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB
 from flyq.model.messages.core import NO_EPOCH
 from flyq.model.names import SCHEMAS_TOPIC
-from flyq.model.topic_config import RESTORE_INCOMPLETE
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE
 from flyq.records.decoding import budget
 from flyq.records.header import MAGIC
 from flyq.records.isolation.visibility import with_holes

@@ -27,7 +27,7 @@ from flyq.model.messages.registry import (
 from flyq.model.names import SCHEMAS_TOPIC
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult
 from flyq.model.security import CLUSTER, Operation, ResourceKind
-from flyq.model.topic_config import RESTORE_INCOMPLETE
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE
 from flyq.registry import queries
 from flyq.registry.checker import SchemaChecker
 from flyq.registry.errors import Code

@@ -47,8 +47,8 @@ from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.messages.core import NewTopic
 from flyq.model.messages.registry import Alteration, AlterSchemasRequest, RegisterSchemaRequest
 from flyq.model.names import SCHEMAS_TOPIC
+from flyq.model.settings.topic_config import RESTORED_FROM
 from flyq.model.standby import is_standby
-from flyq.model.topic_config import RESTORED_FROM
 from flyq.records.checks.validation import check_produced
 from flyq.records.header import MAGIC
 from flyq.registry import changes, ids

@@ -12,7 +12,7 @@ from flyq.broker.services.context import LogContext
 from flyq.broker.services.served_partitions import Appended, Batches, ServedPartition
 from flyq.model.errors import FlyqError, RecordTooLarge
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_REWRITTEN_BYTES
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.decoding import budget
 from flyq.records.header import HEADER_SIZE, TIMESTAMP_LOG_APPEND, parse_header
 from flyq.records.rewriting.stored_form import needs_rewrite, rewrite

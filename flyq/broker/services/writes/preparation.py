@@ -6,7 +6,7 @@ Release builds compile this module with mypyc; see CONTRIBUTING.md for the rules
 from __future__ import annotations
 
 from flyq.broker.services.served_partitions import Batches
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.checks.inline_check import InlineCheck
 from flyq.records.checks.record_check import lacks_max_timestamp
 from flyq.records.header import MAGIC_KAFKA

@@ -46,9 +46,9 @@ from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, no
 from flyq.client.bulk.remote import Remote
 from flyq.host.allocator import reuse_freed_memory, use_one_heap
 from flyq.host.clock import SystemClock
-from flyq.model.config_input import normalize_topic_config
 from flyq.model.errors import CorruptState, FlyqError, UsageError
 from flyq.model.limits import MAX_BROKERS
+from flyq.model.settings.config_input import normalize_topic_config
 from flyq.model.units import format_size
 from flyq.program.exit_codes import EXIT_CODES, FAILED, OK, PARTLY_FAILED
 from flyq.program.runtime import Target, run_async

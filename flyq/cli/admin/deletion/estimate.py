@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from flyq.model.inputs.typed_names import id_text
 from flyq.model.limits import CLOCK_SKEW_MS
 from flyq.model.reports.limits import abbreviate
-from flyq.model.retention_changes import Loss
+from flyq.model.settings.retention_changes import Loss
 
 if TYPE_CHECKING:
     from flyq.model.messages.core import LogInfo, OffsetResult

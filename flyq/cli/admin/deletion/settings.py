@@ -13,12 +13,12 @@ from flyq.cli.admin.previews import show_topic_warnings
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import note
 from flyq.cli.common.results import error_of
-from flyq.model.config_input import normalize_config
 from flyq.model.errors import FlyqError, InvalidConfig, NotAuthorized
 from flyq.model.reports.limits import abbreviate
-from flyq.model.retention_changes import RETENTION_KEYS, Loss, find_losses
-from flyq.model.tiered_config import REMOTE_STORAGE, requested_tiering
-from flyq.model.topic_config import RESTORE_INCOMPLETE, SHARE_DELAY_MS
+from flyq.model.settings.config_input import normalize_config
+from flyq.model.settings.retention_changes import RETENTION_KEYS, Loss, find_losses
+from flyq.model.settings.tiered_config import REMOTE_STORAGE, requested_tiering
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE, SHARE_DELAY_MS
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient

@@ -12,7 +12,7 @@ from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.ids import PartitionId
 from flyq.model.messages import core as m
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
-from flyq.model.topic_config import FOREVER, parse_topic_config
+from flyq.model.settings.topic_config import FOREVER, parse_topic_config
 from flyq.protocol import apis
 
 if TYPE_CHECKING:

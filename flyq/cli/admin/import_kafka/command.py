@@ -36,10 +36,10 @@ from flyq.kafka_import.source.cluster import KAFKA_PORT, Source
 from flyq.kafka_import.source.properties import parse_properties
 from flyq.kafka_import.source.security import Security, load_security
 from flyq.kafka_import.state import StateFile
-from flyq.model.config_input import normalize_topic_config
 from flyq.model.errors import ConfigError, FlyqError, UnknownGroup, UnknownTopic, UsageError
 from flyq.model.limits import MAX_BROKERS
 from flyq.model.nearest import did_you_mean
+from flyq.model.settings.config_input import normalize_topic_config
 from flyq.model.units import format_size
 from flyq.program.exit_codes import EXIT_CODES, FAILED, OK, PARTLY_FAILED
 from flyq.program.runtime import Target

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.segment.index_strategy import Candidate, Wants
 
 BLOCK = 65536

@@ -12,12 +12,12 @@ from flyq.app.image import container, data_directory
 from flyq.app.image.container import container_startup
 from flyq.app.image.kafka_environment import translate
 from flyq.kafka.config_names import BROKER, KAFKA_NAMES
-from flyq.model.config_key import Kind
 from flyq.model.errors import ConfigError
 from flyq.model.inputs.addresses import parse_address
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.messages.core import NewTopic
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, broker_defaults, field_name
+from flyq.model.settings.config_key import Kind
+from flyq.model.settings.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, broker_defaults, field_name
 from tests.kafka_compat.environments import ENVIRONMENTS, HOST_NAME, assignments
 
 LISTENER = {"KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://kafka:9092"}

@@ -7,7 +7,7 @@ import pytest
 from flyq.cli.admin.deletion.estimate import Deletion, Estimate, add_readers
 from flyq.model.messages.core import LogInfo, OffsetResult, SegmentInfo
 from flyq.model.messages.offset import CommittedPartition, GroupInfo, MemberInfo, ShareState
-from flyq.model.retention_changes import Loss
+from flyq.model.settings.retention_changes import Loss
 
 
 def estimate(deletion: Deletion, at_cutoff: OffsetResult | None = None, log: LogInfo | None = None) -> Estimate:

@@ -12,7 +12,7 @@ from flyq.client.admin.remote_store import RemoteCheck
 from flyq.model.errors import NotLeader
 from flyq.model.messages import core as m
 from flyq.model.messages.remote import BEYOND_END, DAMAGED, MISSING, RemoteFault
-from flyq.model.tiered_config import REMOTE_STORAGE
+from flyq.model.settings.tiered_config import REMOTE_STORAGE
 from flyq.program.exit_codes import OK, UNHEALTHY
 from flyq.program.runtime import Target
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.formats.compression import codec_number
 from flyq.records.header import iter_headers

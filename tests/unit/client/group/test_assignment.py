@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from flyq.client.consumer.fetch_state import PartitionState
-from flyq.client.group.assignment import AssignedPartition, AssignmentState
-from flyq.client.group.commit_tracker import CommitTracker
+from flyq.client.group.membership.assignment import AssignedPartition, AssignmentState
+from flyq.client.group.membership.commit_tracker import CommitTracker
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.ids import TopicPartition
 

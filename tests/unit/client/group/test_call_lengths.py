@@ -2,7 +2,7 @@
 
 import pytest
 
-from flyq.client.group.call_lengths import SHORT_SECONDS, CallLengths
+from flyq.client.group.run.call_lengths import SHORT_SECONDS, CallLengths
 
 
 def after(short, long, lengths=None):

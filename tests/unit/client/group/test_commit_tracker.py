@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.client.group.commit_tracker import CommitTracker
+from flyq.client.group.membership.commit_tracker import CommitTracker
 from flyq.client.records import ConsumerRecord
 
 

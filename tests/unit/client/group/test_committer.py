@@ -5,10 +5,10 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from flyq.client.group import committer as module
-from flyq.client.group.assignment import AssignedPartition
-from flyq.client.group.committer import Committer
-from flyq.client.group.membership import CommitIdentity
+from flyq.client.group.membership import committer as module
+from flyq.client.group.membership.assignment import AssignedPartition
+from flyq.client.group.membership.committer import Committer
+from flyq.client.group.membership.membership import CommitIdentity
 from flyq.client.output_gate import OutputGate
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import CommitFailed, OffsetConflict

@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from flyq.client.group.confirmation import Confirmation, ConfirmationInputs
+from flyq.client.group.run.confirmation import Confirmation, ConfirmationInputs
 
 
 @pytest.mark.parametrize("uncommitted", [{}, {"partition": 5}], ids=["committed", "timed out"])

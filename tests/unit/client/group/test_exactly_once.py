@@ -6,10 +6,10 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from flyq.client.group.confirmation import ConfirmationInputs
-from flyq.client.group.exactly_once import ExactlyOnce, _TooManyRejections
-from flyq.client.group.output_series import OutputSeries
-from flyq.client.group.outputs import Output, RecordOutput
+from flyq.client.group.exactly_once.driver import ExactlyOnce, _TooManyRejections
+from flyq.client.group.exactly_once.output_series import OutputSeries
+from flyq.client.group.exactly_once.outputs import Output, RecordOutput
+from flyq.client.group.run.confirmation import ConfirmationInputs
 from flyq.client.handler_batches import batch_of
 from flyq.client.handlers.call import Call, Series
 from flyq.client.records import ConsumerRecord

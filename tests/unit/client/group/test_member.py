@@ -7,7 +7,16 @@ from typing import Any
 
 import pytest
 
-from flyq.client.group.member import Assigned, FindCoordinator, GroupMember, Lost, Rejected, Revoked, Send, State
+from flyq.client.group.membership.member import (
+    Assigned,
+    FindCoordinator,
+    GroupMember,
+    Lost,
+    Rejected,
+    Revoked,
+    Send,
+    State,
+)
 from flyq.model.errors import FencedMember, GroupFull, LeaseExpired, NotAuthorized, NotCoordinator, UnknownMember
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from tests.support.groups.member import holds_session, may_deliver

@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import count
 from typing import Any
 
-from flyq.client.group.member import FindCoordinator, GroupMember, Send
-from flyq.client.group.membership import (
+from flyq.client.group.membership.member import FindCoordinator, GroupMember, Send
+from flyq.client.group.membership.membership import (
     Accepted,
     Event,
     HeartbeatFailed,

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from flyq.client.group.assignment import AssignedPartition, AssignmentState
-from flyq.client.group.outputs import Limits, Output, Outputs, OutputTracker, RecordOutput
+from flyq.client.group.exactly_once.outputs import Limits, Output, Outputs, OutputTracker, RecordOutput
+from flyq.client.group.membership.assignment import AssignedPartition, AssignmentState
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 

@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from flyq.client.group.pacing import INITIAL_BYTES, Pacing
+from flyq.client.group.exactly_once.pacing import INITIAL_BYTES, Pacing
 
 RECORD = 1_000
 

@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 import flyq
-from flyq.client.group.assignment import AssignedPartition
-from flyq.client.group.batch_runner import BatchRunner
-from flyq.client.group.commit_tracker import CommitTracker
-from flyq.client.group.item import QUEUED, WAITING, Item
-from flyq.client.group.runner import _RECHECK_SECONDS, Runner
-from flyq.client.group.scheduler import KeyedScheduler
+from flyq.client.group.membership.assignment import AssignedPartition
+from flyq.client.group.membership.commit_tracker import CommitTracker
+from flyq.client.group.run.batch_runner import BatchRunner
+from flyq.client.group.run.item import QUEUED, WAITING, Item
+from flyq.client.group.run.runner import _RECHECK_SECONDS, Runner
+from flyq.client.group.run.scheduler import KeyedScheduler
 from flyq.client.handler_batches import batch_of, records_of
 from flyq.client.handlers.control import MAX_DELAY_MS
 from flyq.client.handlers.failure import describe

@@ -18,10 +18,10 @@ from hypothesis import strategies as st
 
 from flyq import Producer, Retry
 from flyq.client.events import Notifier
-from flyq.client.group.assignment import AssignedPartition, AssignmentState
-from flyq.client.group.confirmation import Confirmation
-from flyq.client.group.passes import PassRunner
-from flyq.client.group.runner import Runner, RunnerInputs, RunSettings
+from flyq.client.group.membership.assignment import AssignedPartition, AssignmentState
+from flyq.client.group.run.confirmation import Confirmation
+from flyq.client.group.run.passes import PassRunner
+from flyq.client.group.run.runner import Runner, RunnerInputs, RunSettings
 from flyq.client.handlers.failure import Failed, Failure
 from flyq.client.output_gate import OutputGate
 from flyq.client.producer.batch import Batch, Delivery
@@ -339,7 +339,7 @@ def test_order_holds_while_sends_are_unconfirmed(kind, keys, ordering, concurren
 
 
 async def test_the_records_of_unconfirmed_keys_share_a_task(monkeypatch) -> None:
-    monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.group.run.passes.PASS_SECONDS", 3600)
     group, tasks = SendingGroup("abcefg" * 3, "key", 64, 0.0), []
     group.check_start = lambda record: tasks.append(asyncio.current_task())
     await group.settle()
@@ -351,7 +351,7 @@ async def test_the_records_of_unconfirmed_keys_share_a_task(monkeypatch) -> None
 
 
 async def test_a_key_returns_to_passes_once_its_handler_no_longer_suspends(monkeypatch) -> None:
-    monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.group.run.passes.PASS_SECONDS", 3600)
     group, tasks = Group("bA" + "a" * 20, "key", 64, 0.0), []
     group.check_start = lambda record: tasks.append(asyncio.current_task())
     await group.settle()
@@ -361,8 +361,8 @@ async def test_a_key_returns_to_passes_once_its_handler_no_longer_suspends(monke
 
 
 async def test_keys_that_return_to_passes_keep_the_order_of_offsets(monkeypatch) -> None:
-    monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", 3600)
-    monkeypatch.setattr("flyq.client.group.passes.SHORT_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.group.run.passes.PASS_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.group.run.passes.SHORT_SECONDS", 3600)
     group, started = Group("cAcB" + "ab" * 10, "key", 64, 0.0), []
     group.check_start = lambda record: started.append(record.offset)
     await group.settle()
@@ -374,7 +374,7 @@ async def test_keys_that_return_to_passes_keep_the_order_of_offsets(monkeypatch)
 
 
 async def test_one_pass_that_finishes_no_record_does_not_give_each_record_a_task(monkeypatch) -> None:
-    monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.group.run.passes.PASS_SECONDS", 3600)
     group, tasks = Group("aBCdefg", "key", 64, 0.0), []
     group.check_start = lambda record: tasks.append(asyncio.current_task())
     await group.settle()
@@ -399,7 +399,7 @@ async def test_a_series_ends_when_a_handler_changes_its_conditions(monkeypatch, 
             case "abort":
                 group.runner._abort()
 
-    monkeypatch.setattr("flyq.client.group.passes.PASS_SECONDS", 3600)
+    monkeypatch.setattr("flyq.client.group.run.passes.PASS_SECONDS", 3600)
     monkeypatch.setattr("flyq.client.handlers.attempts.exit_fork", exit_fork)
     group, tasks = Group("abcdefg", "key", 64, 0.0), []
     group.check_start = on_start

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.client.group.scheduler import KeyedScheduler
+from flyq.client.group.run.scheduler import KeyedScheduler
 
 
 @pytest.mark.slow

@@ -4,10 +4,10 @@ import pytest
 
 from flyq import ConsumerRecord, TopicPartition
 from flyq.client.consumer.fetch_state import PartitionState
-from flyq.client.group.assignment import AssignedPartition
-from flyq.client.group.commit_tracker import CommitTracker
-from flyq.client.group.item import Item
-from flyq.client.group.waiting_partitions import MAX_PARKED_RECORDS, REDUCED_LIMIT, WaitingPartitions
+from flyq.client.group.membership.assignment import AssignedPartition
+from flyq.client.group.membership.commit_tracker import CommitTracker
+from flyq.client.group.run.item import Item
+from flyq.client.group.run.waiting_partitions import MAX_PARKED_RECORDS, REDUCED_LIMIT, WaitingPartitions
 from flyq.client.handler_batches import batch_of
 
 LIMIT = 1_000

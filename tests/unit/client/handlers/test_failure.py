@@ -6,7 +6,7 @@ import flyq
 from flyq.client.handler_batches import batch_of
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.failure import Failed, Postpone, assess, describe
-from flyq.client.producer.attempt import OUTPUT_TOPIC
+from flyq.client.producer.transactions.attempt import OUTPUT_TOPIC
 from flyq.errors import ClientClosed, DeliveryFailed, UndecodableRecord
 
 RECORDS = [flyq.ConsumerRecord("t", 0, offset, 0, None, b"") for offset in range(2)]

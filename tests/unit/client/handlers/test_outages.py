@@ -9,7 +9,7 @@ from flyq.client.decoder_outages import MIN_RETRY_SECONDS
 from flyq.client.handlers.call import Call
 from flyq.client.handlers.failure import assess
 from flyq.client.handlers.outages import JobOutages, Outage
-from flyq.client.producer.misuse import misuse
+from flyq.client.producer.failures.misuse import misuse
 from flyq.errors import ClientClosed, DeliveryFailed, DeliveryTimeout, KeyRequired, MalformedCbor, UsageError
 
 HOUR = 3_600

@@ -5,10 +5,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq import ConsumerRecord
-from flyq.client.group.assignment import AssignedPartition
-from flyq.client.group.commit_tracker import CommitTracker
-from flyq.client.group.item import Item
-from flyq.client.group.offset_order import OffsetOrderScheduler
+from flyq.client.group.membership.assignment import AssignedPartition
+from flyq.client.group.membership.commit_tracker import CommitTracker
+from flyq.client.group.run.item import Item
+from flyq.client.group.run.offset_order import OffsetOrderScheduler
 from flyq.client.handlers.rate_limit import Rate, RateLimit
 from flyq.errors import UsageError
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 import flyq.sync
-from flyq.client.handlers.sends import TrackedSends, _drop_stored, close_stored, shrink_last
+from flyq.client.handlers.output.sends import TrackedSends, _drop_stored, close_stored, shrink_last
 from flyq.client.producer.batch import Batch, Delivery
 from flyq.errors import DeliveryFailed
 from flyq.sync.queued_record import queued_record

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flyq.client.handlers.window import MAX_SIZE, Window
+from flyq.client.handlers.output.window import MAX_SIZE, Window
 
 
 def settle(window, rate, latency):

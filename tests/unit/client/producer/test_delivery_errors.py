@@ -4,7 +4,7 @@ import pytest
 
 from flyq.client.events import Notifier
 from flyq.client.producer.batch import Batch
-from flyq.client.producer.delivery_errors import report_failed_batches
+from flyq.client.producer.failures.delivery_errors import report_failed_batches
 from flyq.model.errors import DeliveryTimeout
 
 

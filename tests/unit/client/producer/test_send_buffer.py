@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from flyq.client.producer.attempt import AttemptOutput
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.checked_record import PER_RECORD
-from flyq.client.producer.send_buffer import SendBuffer
+from flyq.client.producer.transactions.attempt import AttemptOutput
+from flyq.client.producer.transactions.send_buffer import SendBuffer
 from flyq.client.settings import ProducerSettings
 from flyq.model.errors import InvalidName, InvalidRecord, UsageError
 

@@ -6,7 +6,7 @@ import pytest
 
 from flyq.client.producer.queues import PartitionQueue
 from flyq.client.producer.sequences import Identity, TransactionSequencer
-from flyq.client.producer.transaction_state import TransactionState
+from flyq.client.producer.transactions.state import TransactionState
 from flyq.model import errors as e
 from flyq.records.header import TRANSACTIONAL, parse_header
 from tests.support.clients.accumulator import Rig

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from flyq.client.producer.transaction import enclosing_transactions
-from flyq.client.producer.transactional import TransactionalWriter
+from flyq.client.producer.transactions.transaction import enclosing_transactions
+from flyq.client.producer.transactions.writer import TransactionalWriter
 from flyq.model.errors import NotLeader
 
 

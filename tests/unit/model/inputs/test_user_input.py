@@ -10,11 +10,11 @@ from flyq.app.offline.new_cluster import parse_broker
 from flyq.cli.common.options import parse_topic_configs
 from flyq.client.retry import Retry
 from flyq.metadata.controller.configs import checked_configs
-from flyq.model.config_input import normalize_config, normalize_group_config
 from flyq.model.errors import ConfigError, InvalidConfig, UsageError
 from flyq.model.inputs.addresses import parse_address
 from flyq.model.inputs.text import Utf8Transcoder, decode_text
 from flyq.model.inputs.times import parse_time_ms
+from flyq.model.settings.config_input import normalize_config, normalize_group_config
 from flyq.model.units import parse_duration_ms
 
 NOON = 1_714_564_800_000  # 2024-05-01T12:00:00Z

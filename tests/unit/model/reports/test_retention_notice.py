@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from flyq.model.reports.retention_notice import retention_notice, retention_ratio, size_from
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
 
 SEGMENTS = [SegmentInfo(*each, 0, True) for each in ((0, 10, 900), (10, 20, 400), (20, 30, 100), (30, 30, 0))]

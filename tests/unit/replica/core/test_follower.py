@@ -6,7 +6,7 @@ import errno
 
 import pytest
 
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import hole_batch
 from flyq.replica.core.engine import MAX_EARLY_PUSHES, SWEEP_SECONDS, ReplicationEngine
 from flyq.replica.core.follower import Follower

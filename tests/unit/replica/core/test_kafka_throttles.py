@@ -6,10 +6,16 @@ from flyq.metadata.commands import commands as c
 from flyq.metadata.image.image import Reassignment
 from flyq.metadata.image.throttles import Rates, throttled_replicas
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
-from flyq.model.broker_config import ALL_BROKERS, FOLLOWER_RATE, FOLLOWER_REPLICAS, LEADER_RATE, LEADER_REPLICAS
 from flyq.model.errors import InvalidConfig, InvalidRequest, UnknownBroker
 from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
+from flyq.model.settings.broker_config import (
+    ALL_BROKERS,
+    FOLLOWER_RATE,
+    FOLLOWER_REPLICAS,
+    LEADER_RATE,
+    LEADER_REPLICAS,
+)
 from tests.support.metadata.cluster import MetadataCluster
 from tests.support.replica.copying import add_replica, copied_bytes, leader
 from tests.support.replica.replicas import TP

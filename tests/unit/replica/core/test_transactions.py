@@ -13,7 +13,7 @@ from flyq.metadata.commands.transaction_commands import (
     ReportMarkerAt,
 )
 from flyq.model.errors import NotAvailable, StorageFull
-from flyq.model.topic_config import RESTORE_INCOMPLETE, RestoringConfig
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE, RestoringConfig
 from flyq.records.header import stamp
 from flyq.records.markers import marker_batch
 from flyq.replica.core import markers

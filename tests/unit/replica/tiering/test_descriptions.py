@@ -11,7 +11,7 @@ from flyq.host.remote_store.transfer_window import SMALL_BYTES
 from flyq.model.ids import PartitionId
 from flyq.model.remote_description import DescribedTopic, Description, decode_description, encode_description
 from flyq.model.remote_log import RemoteLog
-from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
+from flyq.model.settings.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
 from flyq.remote.checked_store import CheckedStore
 from flyq.replica.tiering import descriptions
 from flyq.replica.tiering.descriptions import Describer

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.model.errors import InvalidConfig
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.compaction.backlog import (
     ABOVE_HIGH_WATERMARK,
     ACTIVE,

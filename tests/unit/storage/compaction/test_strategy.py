@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.model.errors import InvalidConfig
-from flyq.model.topic_config import FOREVER, TopicConfig, canonical_config, parse_topic_config
+from flyq.model.settings.topic_config import FOREVER, TopicConfig, canonical_config, parse_topic_config
 from flyq.storage.compaction.strategy import (
     MAX_MARKS,
     CompactionView,

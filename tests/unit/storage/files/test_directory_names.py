@@ -7,7 +7,7 @@ import pytest
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptState
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC, MAX_TOPIC_NAME
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.datadir.directory import purge_removed
 from flyq.storage.datadir.inventory import scan_partition_directories
 from flyq.storage.files.directory_names import NAME_MAX, TEMPORARY_NAME, choose_names, removed_name, with_suffix

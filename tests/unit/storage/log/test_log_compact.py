@@ -11,7 +11,7 @@ import pytest
 
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptLog, CorruptState, RecordTooLarge, StorageFailed, StorageFull
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import iter_headers, parse_header
 from flyq.records.reader import read_records

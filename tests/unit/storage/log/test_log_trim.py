@@ -9,7 +9,7 @@ import pytest
 from flyq.model import disk_space
 from flyq.model.errors import StorageFull
 from flyq.model.limits import KIB, MIB
-from flyq.model.topic_config import RestoringConfig, TopicConfig, parse_topic_config
+from flyq.model.settings.topic_config import RestoringConfig, TopicConfig, parse_topic_config
 from flyq.records.builder import encode_batch
 from flyq.records.message import StoredRecord
 from flyq.storage.files.log_types import RecoveryPoint

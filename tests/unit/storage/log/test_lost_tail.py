@@ -9,7 +9,7 @@ import pytest
 
 from flyq.model.errors import StorageFull
 from flyq.model.ids import PartitionId
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from flyq.model.errors import InvalidConfig
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.storage.segment.index_strategy import (
     INDEX_STRATEGIES,
     MAX_SCAN_BYTES,

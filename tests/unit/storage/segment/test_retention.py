@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MIB
 from flyq.model.registry import WrongResult
-from flyq.model.topic_config import FOREVER, TopicConfig, parse_topic_config
+from flyq.model.settings.topic_config import FOREVER, TopicConfig, parse_topic_config
 from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
 from flyq.storage.segment.retention import (
     MAX_SEGMENTS_PER_STEP,

@@ -23,7 +23,7 @@ from flyq.model.ids import START_MEMBER
 from flyq.model.messages.history import GroupTrend, JobCounts
 from flyq.model.messages.offset import GroupListing, ShareState
 from flyq.model.reports.lag_rows import LagTotal, PartitionLag
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.telemetry.metrics import Metrics
 

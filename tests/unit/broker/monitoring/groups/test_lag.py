@@ -30,7 +30,7 @@ from flyq.model.remote_log import RemoteObject
 from flyq.model.reports.group_reports import GroupReports, retention_fields
 from flyq.model.reports.lag_rules import Usage
 from flyq.model.request import Peer
-from flyq.model.topic_config import TopicConfig
+from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.storage.files.log_types import SegmentInfo
 from tests.support.brokers.fake_partition import FakePartition

@@ -1,6 +1,0 @@
-from flyq.client.producer.attempt cimport AttemptOutput
-
-
-cdef class BufferedSends(AttemptOutput):
-    cdef readonly object producer, on_lost_output
-    cdef public list records
