@@ -19,7 +19,7 @@ from flyq.host.clock import BOOT_CLOCK
 
 
 class PassSeries(Series):
-    """Does as `Runner._start_queued` before each record, and as `Runner._conclude` after its success.
+    """Starts records while the `StartRule` that began the series still holds, and records their successes.
 
     Until a handler suspends, the partition can be lost only if the session expires or the heartbeat thread publishes a
     new `view` of `membership`. Only these are therefore checked for each record (O3).

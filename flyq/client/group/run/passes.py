@@ -123,7 +123,7 @@ class PassRunner(BacklogRunner):
         """Handle the first backlog entry. Return whether the pass may continue with the next."""
         owned, tracker, _ = polled
         current.may_continue = False
-        if tracker is not owned.tracker or owned in self._pauses.partitions or not self._session.may_deliver(owned):
+        if not self._start_rule.allows(owned, tracker, False):
             self._queue_backlog()
             return False
         attempt, series = self._confirmation.attempt_for(tracker), self._begin_series(current, polled)

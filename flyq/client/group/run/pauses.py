@@ -28,8 +28,11 @@ class Pauses:
 
     def applies_to(self, item: Item) -> bool:
         """Whether the record's next attempt must wait."""
-        includes_retries = self.partitions.get(item.owned)
-        return includes_retries is not None and (includes_retries or not item.attempts)
+        return self.blocks(item.owned, is_retry=item.attempts > 0)
+
+    def blocks(self, owned: AssignedPartition, *, is_retry: bool) -> bool:
+        includes_retries = self.partitions.get(owned)
+        return includes_retries is not None and (includes_retries or not is_retry)
 
     def hold(self, order_key: Hashable, item: Item) -> None:
         self._held.setdefault(item.owned, []).append((order_key, item))

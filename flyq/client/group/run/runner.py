@@ -28,6 +28,7 @@ from flyq.client.group.run.item import FINISHED, LEFT, QUEUED, RUNNING, SUSPENDE
 from flyq.client.group.run.offset_order import OffsetOrderScheduler
 from flyq.client.group.run.pauses import Pauses
 from flyq.client.group.run.scheduler import KeyedScheduler, by_key, by_partition
+from flyq.client.group.run.start_rule import StartRule
 from flyq.client.group.run.unconfirmed import Source, UnconfirmedRecords
 from flyq.client.group.run.waiting_partitions import WaitingPartitions
 from flyq.client.handler_batches import HandlerBatch, last_of, records_of
@@ -104,6 +105,7 @@ class Runner(HandlerRun):
         self._waiting_partitions = WaitingPartitions()
         self._waiting_partitions.least_limit = settings.concurrency
         self._pauses = Pauses()
+        self._start_rule = StartRule(self._pauses, self._session.may_deliver)
         self._final_commit_seconds = min(_COMMIT_SECONDS, cluster.settings.close_timeout_ms / 1000)
         self._recheck_timer: asyncio.TimerHandle | None = None
         self._skipped: dict[AssignedPartition, int] = {}
@@ -471,20 +473,13 @@ class Runner(HandlerRun):
         while (found := self._take_queued()) is not None:
             order_key, item = found
             owned = item.owned
-            draining = is_stopping or owned.revoked
-            # While stopping, a record still runs if a later one has started, so that the commit can cover both.
-            fills_gap = draining and item.record.offset <= owned.highest_started
-            is_left_by_drain = draining and (not fills_gap or (item.tracker, order_key) in self._abandoned_keys)
-            if item.is_stale or is_left_by_drain:
-                self._enter(item, LEFT)
-                self._scheduler.done(order_key)
-                self._capacity_freed.set()
-            elif self._pauses.partitions and self._must_wait_for_resume(item):
-                self._scheduler.release_slot(order_key)
-                self._pauses.hold(order_key, item)
-            elif not (self._session.may_finish(owned) if fills_gap else self._session.may_deliver(owned)):
-                deferred.append(found)
+            if is_stopping or owned.revoked:
+                is_left = not self._fills_gap(order_key, item)
+                may_start = not is_left and self._session.may_finish(owned)
             else:
+                may_start = self._start_rule.allows(owned, item.tracker, item.attempts > 0)
+                is_left = not may_start and item.is_stale
+            if may_start:
                 if limit is not None:
                     limit.started(boot_time())
                 owned.running_count += 1
@@ -492,10 +487,25 @@ class Runner(HandlerRun):
                     owned.highest_started = offset
                 self._enter(item, WAITING)
                 self._spawn(self._handle(item))
+            elif is_left:
+                self._enter(item, LEFT)
+                self._scheduler.done(order_key)
+                self._capacity_freed.set()
+            elif self._must_wait_for_resume(item):
+                self._scheduler.release_slot(order_key)
+                self._pauses.hold(order_key, item)
+            else:
+                deferred.append(found)
         self._put_back(deferred)
         if deferred:
             self._dispatch_later(_RECHECK_SECONDS)
         return bool(deferred)
+
+    def _fills_gap(self, order_key: Hashable, item: Item) -> bool:
+        """During a stop or revocation, a record still runs if a later one has started, so that a commit covers both."""
+        if item.is_stale or (item.tracker, order_key) in self._abandoned_keys:
+            return False
+        return item.record.offset <= item.owned.highest_started
 
     def _take_queued(self) -> tuple[Hashable, Item] | None:
         if self._rate_limit is not None and not self._check_rate_limit(self._rate_limit):

@@ -1,5 +1,6 @@
 from flyq.client.group.run.call_lengths cimport CallLengths
 from flyq.client.group.run.scheduler cimport KeyedScheduler
+from flyq.client.group.run.start_rule cimport StartRule
 from flyq.client.handlers.call cimport Call, Series
 from flyq.client.handlers.output.sends cimport shrink_last
 from flyq.client.handlers.output.window cimport Window
@@ -12,9 +13,9 @@ cdef class ThreadSeries(Series):
     cdef KeyedScheduler _scheduler
     cdef CallLengths _lengths
     cdef Window _window
-    cdef dict _paused
+    cdef StartRule _start_rule
     cdef bint _needs_durations
-    cdef object _is_stopping, _busy_keys, _may_deliver, _order_key
+    cdef object _is_stopping, _busy_keys, _order_key
     cdef list _succeeded, _latest_records, _latest_sends
     cdef raw.i64 _clock, _succeeded_count
 

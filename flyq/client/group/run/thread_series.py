@@ -10,12 +10,11 @@ from typing import Any, NamedTuple
 
 from flyq.client.group.membership.assignment import AssignedPartition
 from flyq.client.group.membership.commit_tracker import CommitTracker
-from flyq.client.group.membership.session import GroupSession
 from flyq.client.group.run.backlog import Polled
 from flyq.client.group.run.call_lengths import CallLengths
 from flyq.client.group.run.item import Item
-from flyq.client.group.run.pauses import Pauses
 from flyq.client.group.run.scheduler import KeyedScheduler
+from flyq.client.group.run.start_rule import StartRule
 from flyq.client.group.run.unconfirmed import ReturnedRecords, Source, UnconfirmedRecords
 from flyq.client.handlers.call import Call, Series
 from flyq.client.handlers.output.sends import shrink_last
@@ -31,7 +30,7 @@ class SharedWithThreads(NamedTuple):
     lock: threading.RLock
     backlog: deque[Polled]
     scheduler: KeyedScheduler
-    pauses: Pauses
+    start_rule: StartRule
     unconfirmed: UnconfirmedRecords | None
     lengths: CallLengths
     stopping: asyncio.Event
@@ -44,20 +43,16 @@ class ThreadSeries(Series):
         has_withdrawn_start: Whether a record has counted as running for a moment, although it did not start.
     """
 
-    def attach(
-        self, shared: SharedWithThreads, session: GroupSession, order_key: Callable[[ConsumerRecord], Hashable]
-    ) -> None:
+    def attach(self, shared: SharedWithThreads, order_key: Callable[[ConsumerRecord], Hashable]) -> None:
         """Complete the object. Its runner needs `advance` before it has the shared parts."""
         self.has_withdrawn_start = False
-        lock, self._backlog, self._scheduler, pauses, self._unconfirmed, self._lengths, stopping = shared
+        lock, self._backlog, self._scheduler, self._start_rule, self._unconfirmed, self._lengths, stopping = shared
         self._acquire, self._release = lock.acquire, lock.release
-        self._paused = pauses.partitions
         if shared.unconfirmed is not None:
             self._window = shared.unconfirmed.window
             self._needs_durations = shared.unconfirmed.needs_durations
         self._is_stopping = stopping.is_set
         self._busy_keys = shared.scheduler.keys
-        self._may_deliver = session.may_deliver
         self._order_key = order_key
         self._clock = BOOT_CLOCK
         self._succeeded: list[ReturnedRecords] = []
@@ -114,7 +109,7 @@ class ThreadSeries(Series):
         return self._window.has_room(self._succeeded_count + 1, buffer.buffered_bytes)
 
     def _start_following(self, item: Item) -> bool:
-        """Do as `Runner._free_key` for the item, and as `Runner._start_queued` for the record that it then holds."""
+        """Free the item's key, and give the item the scheduler's next record, or else the backlog's."""
         own_key = self._order_key(item.record)
         if self._scheduler.waiting and (queued := self._scheduler.peek_after(own_key)) is not None:
             if queued.attempts or not self._start(item, queued.owned, queued.tracker, queued.record):
@@ -136,8 +131,8 @@ class ThreadSeries(Series):
         """Put the record into the item, or change nothing and return False if it may not start."""
         owned.running_count += 1  # before the checks, because a revocation does not take the lock
         # The loop learns of a pause in a handler's thread only later.
-        is_paused = owned in self._paused or ((state := owned.state) is not None and state.paused)
-        if is_paused or tracker is not owned.tracker or not self._may_deliver(owned):
+        is_paused = (state := owned.state) is not None and state.paused
+        if is_paused or not self._start_rule.allows(owned, tracker, False):
             owned.running_count -= 1
             self.has_withdrawn_start = True
             return False

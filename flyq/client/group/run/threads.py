@@ -35,9 +35,15 @@ class ThreadRunner(BacklogRunner):
         super().__init__(inputs, self._series.advance if may_continue else None)
         self._lengths = CallLengths()
         shared = SharedWithThreads(
-            self._lock, self._backlog, self._scheduler, self._pauses, self._unconfirmed, self._lengths, self._stopping
+            self._lock,
+            self._backlog,
+            self._scheduler,
+            self._start_rule,
+            self._unconfirmed,
+            self._lengths,
+            self._stopping,
         )
-        self._series.attach(shared, self._session, self._order_key)
+        self._series.attach(shared, self._order_key)
         self._review_timer: asyncio.TimerHandle | None = None
         self._reviews_without_return = 0
 
