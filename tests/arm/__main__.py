@@ -18,8 +18,8 @@ SUITES = [
     # The accelerator, the formats and the system calls
     "tests/unit/records", "tests/unit/protocol", "tests/unit/storage", "tests/unit/secondary", "tests/unit/host",
     "tests/unit/client/producer", "tests/unit/client/consumer", "tests/unit/client/test_partitioner.py",
-    "tests/unit/client/test_kafka_partitioners.py", "tests/unit/client/group/test_confirmation.py",
-    "tests/unit/client/group/test_exactly_once.py", "tests/unit/client/group/test_runner_order.py",
+    "tests/unit/client/test_kafka_partitioners.py", "tests/unit/client/group/run/test_confirmation.py",
+    "tests/unit/client/group/exactly_once/test_exactly_once.py", "tests/unit/client/group/test_runner_order.py",
     "tests/unit/broker/services/test_converter.py", "tests/unit/broker/services/test_max_timestamp.py",
     "tests/fuzz/test_fuzz.py", "tests/fuzz/test_parser_regressions.py",
     # The compiled core
