@@ -19,8 +19,7 @@ async def test_a_step_runs_although_the_default_executor_is_full():
     assert await occupied
 
 
-def test_only_backups_use_the_default_executor():
-    """A backup's writes must end before its event loop closes."""
+def test_the_client_does_not_use_the_default_executor():
     client = Path(flyq.__file__).parent / "client"
     users = [path for path in client.rglob("*.py") if re.search(r"to_thread\(|in_executor\(None", path.read_text())]
-    assert {path.relative_to(client).parts[0] for path in users} == {"backup"}
+    assert users == []
