@@ -7,8 +7,10 @@ import contextlib
 import itertools
 import os
 import time
+from unittest.mock import patch
 
 import flyq
+from flyq.client.producer.failures.registry import ProducerRegistry
 from flyq.model.errors import FlyqError, NotAvailable, TopicExists, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
@@ -87,7 +89,9 @@ class ServiceProbe:
         self.groups = await repeated(self._find_groups)
         for broker, (committing, _) in self.groups.items():
             client = await enter(flyq.connect(self._cluster.bootstrap, client_id="probe"))
-            self._members[broker] = await enter(self._member(client, committing))
+            # A commit waits for every producer of its process, and those of the workloads may have offline partitions.
+            with patch("flyq.client.output_gate.process_producers", ProducerRegistry):
+                self._members[broker] = await enter(self._member(client, committing))
         await asyncio.gather(*map(self._assigned, self._members.values()))
 
     async def close(self):

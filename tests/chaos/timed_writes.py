@@ -68,8 +68,7 @@ class TimedWrites:
 @contextlib.asynccontextmanager
 async def open_timed_writes(context, step, tps, record_bytes):
     """Yield the writes. On exit, record a violation if any was acknowledged on too few replicas."""
-    connecting = flyq.connect(context.cluster.bootstrap, client_id="probe")
-    async with connecting as client, client.producer(raise_errors=False) as producer:
+    async with flyq.connect(context.cluster.bootstrap, client_id="probe") as client, client.producer() as producer:
         writes = TimedWrites(context.cluster, producer, tps, record_bytes)
         try:
             yield writes

@@ -74,7 +74,7 @@ class TopicChanges:
         # Separate clients, so that the producer does not learn of changes through a shared metadata cache.
         self._admin = (await self._stack.enter_async_context(flyq.connect(self._bootstrap))).admin
         client = await self._stack.enter_async_context(flyq.connect(self._bootstrap))
-        self._producer = await self._stack.enter_async_context(client.producer(raise_errors=False))
+        self._producer = await self._stack.enter_async_context(client.producer())
         self._task = asyncio.create_task(self._run())
         return self
 

@@ -293,7 +293,6 @@ async def open_workload(
             if p.topic in names:
                 options = p.settings if p is MIXED else p.settings | limits  # Its large records would take minutes.
                 options = options | {"configs": tuning.log_topic(options.get("configs", {}))}
-                options |= {"raise_errors": False}  # Otherwise its waiting records hold every commit of this process.
                 traffic = p.traffic(
                     cluster, p.topic, senders=p.senders, rate=p.rate, replicas=tuning.replicas, **options
                 )

@@ -9,7 +9,6 @@ from typing import TypeAlias, TypeVar
 T = TypeVar("T")
 
 MAX_LISTED_NAMES = 5
-MAX_LISTED_USERS = 50
 
 Priority: TypeAlias = tuple[int, float]
 """A sort key. What matters most comes first."""

@@ -74,7 +74,7 @@ class QueueWorkload:
 
         # Sends do not wait for each other, so that an offline partition does not stop the others.
         with contextlib.suppress(FlyqError):
-            async with self._client.producer(raise_errors=False) as producer, asyncio.TaskGroup() as sends:
+            async with self._client.producer() as producer, asyncio.TaskGroup() as sends:
                 behaviours = ["quick"] * backlog
                 while not self._stopping:
                     for behaviour in behaviours:
