@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 from msgspec import inspect
 
 from flyq.schema.model_classes import class_names, classes_of, core_nodes, is_pydantic_class, msgspec_nodes
-from flyq.schema.model_unions import Member
+from flyq.schema.model_unions import Member, core_fields
 from flyq.schema.values import name_key
 
 
@@ -64,8 +64,7 @@ def _pydantic_kinds(model: Any) -> Iterator[tuple[str, set[str]]]:
     from pydantic import TypeAdapter
 
     for node in core_nodes(TypeAdapter(model).core_schema):
-        fields = node.get("fields", {})
-        for name, field in fields.items() if isinstance(fields, Mapping) else [(each["name"], each) for each in fields]:
+        for name, field in core_fields(node).items():
             yield field.get("serialization_alias") or name, {each["type"] for each in core_nodes(field)}
 
 

@@ -7,7 +7,7 @@ Whatever this module does not understand, such as an application's own serialize
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, is_dataclass
 from enum import Enum
 from itertools import permutations
 from typing import Any, NamedTuple
@@ -68,7 +68,7 @@ class ModelUnions:
     def __init__(self, core_schema: _Node) -> None:
         self._root, nodes = core_schema, list(core_nodes(core_schema))
         self._by_reference = {node["ref"]: node for node in nodes if "ref" in node}
-        self._fields = [(_names(name, field), field) for node in nodes for name, field in _fields(node).items()]
+        self._fields = [(_names(name, field), field) for node in nodes for name, field in core_fields(node).items()]
         self._has_floats_as_text = any(node.get("config", {}).get("ser_json_inf_nan") == "strings" for node in nodes)
         changed = set(map(id, self._within(filter(_changes_data, nodes), enters_fields=True)))
         unions = [node for node in nodes if node["type"] in _UNIONS]
@@ -104,7 +104,7 @@ class ModelUnions:
                 yield node
                 if node["type"] == "definitions":
                     pending.append(node["schema"])
-                elif enters_fields or not _fields(node):
+                elif enters_fields or not core_fields(node):
                     pending += (self._resolve(node), *core_children(node))
 
     def _leaves(self, node: _Node, seen: set[int]) -> Iterator[_Node]:
@@ -150,7 +150,8 @@ def _choices(union: _Node) -> list[_Node]:
     return [choice[0] if isinstance(choice, tuple) else choice for choice in choices]
 
 
-def _fields(node: _Node) -> Mapping[str, _Node]:
+def core_fields(node: _Node) -> Mapping[str, _Node]:
+    """Return the fields that this node declares, by name."""
     if node["type"] == "dataclass-args":
         return {field["name"]: field for field in node["fields"]}
     fields: Mapping[str, _Node] = node["fields"] if node["type"] in ("model-fields", "typed-dict") else {}
@@ -173,13 +174,33 @@ def _member(node: _Node) -> Member | None:
         return None
     if config.get("extra_fields_behavior") == "allow" or config.get("polymorphic_serialization"):
         return None
-    fields = [(_names(name, field), field) for name, field in _fields(inner).items()]
+    fields = [(_names(name, field), field) for name, field in core_fields(inner).items()]
+    if any(_is_required(field) and _may_be_left_out(field) for _, field in fields):
+        return None
+    retyped = set(_retyped_by_subclasses(node["cls"]))  # an instance of a subclass can have another tag
     return Member(
         node["cls"],
         frozenset(name for names, _ in fields for name in names),
         frozenset(names for names, field in fields if _is_required(field)),
-        {names: values for names, field in fields if (values := _tag_values(field))},
+        {names: values for names, field in fields if names.isdisjoint(retyped) and (values := _tag_values(field))},
     )
+
+
+def _retyped_by_subclasses(kind: type) -> Iterator[str]:
+    for subclass in type.__subclasses__(kind):
+        types = _field_types(subclass)
+        yield from (name for name, inherited in _field_types(kind).items() if types.get(name) != inherited)
+        yield from _retyped_by_subclasses(subclass)
+
+
+def _field_types(kind: Any) -> dict[str, Any]:
+    if is_dataclass(kind):
+        return {name: field.type for name, field in kind.__dataclass_fields__.items()}
+    return {name: field.annotation for name, field in kind.model_fields.items()}
+
+
+def _may_be_left_out(field: _Node) -> bool:
+    return bool(field.get("serialization_exclude") or field.get("serialization_exclude_if"))
 
 
 def _is_required(field: _Node) -> bool:
@@ -195,7 +216,7 @@ def _tag_values(field: _Node) -> frozenset[str | int]:
     schema = outer["schema"] if outer["type"] == "default" and "on_error" not in outer else outer
     if schema["type"] != "literal" or _changes_data(schema) or _changes_data(outer):
         return frozenset()
-    if field.get("serialization_exclude") or field.get("serialization_exclude_if"):
+    values = schema["expected"]
+    if _may_be_left_out(field) or not field.get("init", True) or not all(isinstance(it, str | int) for it in values):
         return frozenset()
-    values = [value.value if isinstance(value, Enum) else value for value in schema["expected"]]
-    return frozenset(values) if all(isinstance(value, str | int) for value in values) else frozenset()
+    return frozenset(value.value if isinstance(value, Enum) else value for value in values)

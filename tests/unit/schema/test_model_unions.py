@@ -1,5 +1,7 @@
 """A codec skips reading a value back, and a record's name, only where these cannot change the result."""
 
+import dataclasses
+import enum
 import json
 import random
 from decimal import Decimal
@@ -35,6 +37,27 @@ class Card(BaseModel):
 
 class Bank(BaseModel):
     iban: str
+
+
+class Color(enum.Enum):
+    RED = "red"
+    BLUE = "blue"
+
+
+class Paused(BaseModel):
+    kind: Literal["paused"] = "paused"
+
+
+class Resumed(Paused):
+    kind: Literal["resumed"] = "resumed"
+
+
+def tagged(name, tag):
+    return create_model(name, kind=(Literal[tag], tag))
+
+
+def with_fixed_tag(name):
+    return dataclasses.make_dataclass(name, [("kind", Literal[name], dataclasses.field(default=name, init=False))])
 
 
 class Gift(BaseModel):
@@ -161,7 +184,11 @@ def test_a_clear_union_is_not_read_back(form, kind, part):
         Card | Gift,
         Card | dict[str, str],
         Card | create_model("Open", __config__={"extra": "allow"}, other=(int, ...)),
-        Opened | create_model("Reopened", __base__=Opened, kind=(Literal["reopened"], "reopened")),
+        Paused | Resumed,
+        Paused | Closed,
+        tagged("Red", Color.RED) | tagged("Blue", Color.BLUE),
+        with_fixed_tag("First") | with_fixed_tag("Second"),
+        Bank | create_model("Hidden", number=(str, Field(exclude=True))),
         Annotated[Card | Bank, BeforeValidator(lambda data: data)],
         Annotated[list[Card | Bank], PlainSerializer(lambda parts: parts)],
         Annotated[int | str, Field(union_mode="left_to_right")],
@@ -171,6 +198,14 @@ def test_a_clear_union_is_not_read_back(form, kind, part):
 )
 def test_a_union_that_may_change_a_value_is_unclear(kind):
     assert ModelUnions(TypeAdapter(holder(kind)).core_schema).has_unclear
+
+
+@pytest.mark.parametrize("form", ["avro", "json"])
+def test_a_model_may_contain_a_dataclass(form):
+    point = dataclasses.make_dataclass("Point", [("x", int)])
+    value = holder(point)(part=point(1))
+    codec = codecs.schema(type(value), format=form)
+    assert decoder(codec, codec)(encoder(codec)(value)) == value
 
 
 def test_an_infinity_that_would_be_read_as_text_is_refused():
