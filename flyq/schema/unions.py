@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from datetime import date
 from enum import Enum
@@ -31,7 +32,7 @@ def name_parts(visited: set[str], value: Any, data: Any) -> Any:
             named[name] = name_parts(visited, getattr(value, fields.get(name, ""), None), data[name])
         return named
     if isinstance(data, list | tuple):
-        items = _same_length(value if isinstance(value, list | tuple) else (), data)
+        items = _same_length(value if isinstance(value, list | tuple | deque) else (), data)
         return list(map(name_parts, repeat(visited), items, data))
     if isinstance(data, str) and isinstance(value, Enum):
         text = NamedText(data)

@@ -4,6 +4,7 @@ import dataclasses
 import enum
 import json
 import random
+from collections import deque
 from decimal import Decimal
 from functools import reduce
 from operator import or_
@@ -205,6 +206,12 @@ def test_a_model_may_contain_a_dataclass(form):
     point = dataclasses.make_dataclass("Point", [("x", int)])
     value = holder(point)(part=point(1))
     codec = codecs.schema(type(value), format=form)
+    assert decoder(codec, codec)(encoder(codec)(value)) == value
+
+
+def test_the_classes_in_a_deque_choose_their_branches():
+    value = holder(deque[Opened | Closed])(part=deque([Closed()]))
+    codec = codecs.schema(type(value))
     assert decoder(codec, codec)(encoder(codec)(value)) == value
 
 
