@@ -10,7 +10,6 @@ import sys
 
 from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
 from flyq.records.header import TRANSACTIONAL, iter_headers, parse_header, seal
 from flyq.records.markers import marker_batch
@@ -20,7 +19,7 @@ from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log import log as log_module
 from flyq.storage.log import transactions
 from flyq.storage.log.log import Log
-from flyq.storage.manager import LogManager
+from flyq.storage.manager import LogManager, TopicConfig  # whose own module differs between releases
 
 IDENTITY = PartitionIdentity("cluster", 1, "t", 0)
 NOW = 1_700_000_000_000
