@@ -187,7 +187,8 @@ def _member(node: _Node) -> Member | None:
 
 
 def _retyped_by_subclasses(kind: type) -> Iterator[str]:
-    for subclass in type.__subclasses__(kind):
+    subclasses: list[type] = kind.__subclasses__()
+    for subclass in subclasses:
         types = _field_types(subclass)
         yield from (name for name, inherited in _field_types(kind).items() if types.get(name) != inherited)
         yield from _retyped_by_subclasses(subclass)
