@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Waits:
-    """Who waits for a queued record. Most records have nobody.
+    """The threads and callbacks that wait for a queued record. Most records have none.
 
     Attributes:
         claim: Set if the sender waits and may withdraw the record. The item is the wait, and whether it is for the
