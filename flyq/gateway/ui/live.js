@@ -8,6 +8,8 @@ const MIN_FALLBACK_SECONDS = 2;
 const FIRST_EVENT_MS = 3000;
 const MAX_RETRY_MS = 15_000;
 const REQUEST_MS = 30_000;
+/** A change may wait for a group's members. */
+const CHANGE_MS = 120_000;
 /** An update that is this much overdue makes a page's data old. */
 export const PATIENCE_MS = 8000;
 /** This path never waits for another broker, so its events show that the stream works. */
@@ -19,16 +21,30 @@ export const pause = (ms) =>
   });
 
 /** Fetch JSON, or with `read` another form. A thrown error has `isTransient` if a retry may succeed. */
-export async function get(path, signal = null, read = (response) => response.json()) {
+export const get = (path, signal = null, read = (response) => response.json()) =>
+  request(path, read, "The broker did not respond.", {
+    headers: { Accept: "application/json" },
+    signal: AbortSignal.any([signal, AbortSignal.timeout(REQUEST_MS)].filter(Boolean)),
+  });
+
+/** Send an object, or JSON text as it is, and return the response. Errors are those of `get`. */
+export const post = (path, body) =>
+  request(path, (response) => response.json(), "The broker did not respond, so it may or may not have done this.", {
+    method: "POST",
+    headers: { Accept: "application/json", "Content-Type": "application/json" },
+    body: typeof body === "string" ? body : JSON.stringify(body),
+    // With the page's policy, no-referrer, a browser may send `Origin: null`, which the broker refuses.
+    referrerPolicy: "same-origin",
+    signal: AbortSignal.timeout(CHANGE_MS),
+  });
+
+async function request(path, read, ifUnanswered, options) {
   let response;
   try {
-    response = await fetch(path, {
-      headers: { Accept: "application/json" },
-      signal: AbortSignal.any([signal, AbortSignal.timeout(REQUEST_MS)].filter(Boolean)),
-    });
+    response = await fetch(path, options);
     if (response.ok) return await read(response);
   } catch {
-    throw Object.assign(new Error("The broker did not respond."), { isTransient: true });
+    throw Object.assign(new Error(ifUnanswered), { isTransient: true });
   }
   // A proxy's error page is not JSON, and the registry's errors have only a message and a number.
   const { error, message } = await response.json().catch(() => ({}));
@@ -36,6 +52,7 @@ export async function get(path, signal = null, read = (response) => response.jso
   throw Object.assign(new Error(error?.message ?? message ?? `The request failed with HTTP status ${status}.`), {
     name: error?.name ?? (message && status === 403 ? "NotAuthorized" : "Error"),
     status,
+    details: error?.details ?? {},
     isFromBroker: Boolean(error?.name),
     isTransient: error?.retriable ?? status >= 500,
   });

@@ -48,7 +48,7 @@ from flyq.security.authn.revocation import TokenDates, certificate_revocation
 from flyq.security.authn.scram import LOGIN_FAILURE_MESSAGES, ChannelBinding, ScramServer, verify_password
 from flyq.security.authn.tokens import check_token, is_expired
 from flyq.security.authz.administrators import Administrators
-from flyq.security.authz.authorizer import allows_on_every_resource, covers, decide
+from flyq.security.authz.authorizer import allowed_operations, allows_on_every_resource, covers, decide, operations_of
 
 _log = logging.getLogger("flyq.security")
 
@@ -148,6 +148,12 @@ class Logins:
         hidden = [it for it in _NAMED_KINDS if not allows_on_every_resource(view, principal, Operation.DESCRIBE, it)]
         sees_cluster = decide(view, principal, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER).allowed
         return hidden if sees_cluster else [ResourceKind.CLUSTER, *hidden]
+
+    def operations_on(self, session: Session | None, kind: ResourceKind, name: str) -> list[Operation]:
+        """Return the operations that the session may perform on a resource, whether or not that exists."""
+        principal, scopes = (session.principal, session.scopes) if session is not None else (ANONYMOUS, ())
+        allowed = allowed_operations(self._view(), principal, operations_of(kind), kind, name)
+        return [it for it in allowed if not scopes or any(covers(scope, it) for scope in scopes)]
 
     def report_metrics_denied(self, remote: str, session: Session | None) -> None:
         """Report a denied request for metrics."""

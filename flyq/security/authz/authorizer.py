@@ -169,6 +169,11 @@ def denies(rule: Acl, operation: Operation) -> bool:
     return not rule.allow and rule.operation in (operation, Operation.ALL)
 
 
+def operations_of(kind: ResourceKind) -> list[Operation]:
+    """Return the operations that a request can require on this kind of resource."""
+    return sorted({*ACL_OPERATIONS.get(kind, ()), *KAFKA_ACL_OPERATIONS.get(kind, ())} - {Operation.ALL})
+
+
 def check_acl_operation(operation: Operation, kind: ResourceKind) -> None:
     """Raise `InvalidRequest` unless a new ACL may combine this operation and kind of resource."""
     valid = {*ACL_OPERATIONS.get(kind, ()), *KAFKA_ACL_OPERATIONS.get(kind, ())}

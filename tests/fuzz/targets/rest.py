@@ -230,6 +230,7 @@ _PATHS = (
     "/v1/partitions/health",
     "/v1/compaction?compacted=1&after=t:0",
     "/v1/session",
+    "/v1/permissions/group/g%FF",
     "/v1/subjects?prefix=t-",
     "/registry/subjects/t%2Fv/versions/latest?deleted=True",
     "/registry/schemas/ids/1/versions?offset=1&limit=2",

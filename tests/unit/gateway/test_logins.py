@@ -93,6 +93,18 @@ async def test_the_longest_token_logs_in(port: Port) -> None:
     assert await port.status("/metrics", ANN) == 200
 
 
+async def test_a_user_learns_what_the_acls_allow(port: Port) -> None:
+    async def operations(resource: str, headers: dict[str, str] | None = ANN) -> list[str]:
+        async with port.request(f"/v1/permissions/{resource}", headers) as response:
+            return (await response.json())["operations"]
+
+    port.add_acls(Acl("User:ann", Operation.ALTER, ResourceKind.GROUP, "a\\x20b/c"))
+    assert await operations("group/a%20b%2Fc") == ["alter", "describe"]
+    assert await operations("group/a%20b%2Fc", None) == []
+    assert await operations("group/a") == await operations("topic/a%20b%2Fc") == []
+    assert await port.status("/v1/permissions/user/ann", ANN) == 404
+
+
 async def test_only_a_final_refusal_is_401(port: Port) -> None:
     for token, status in (("eyJ.ann.expired", 401), ("eyJ.bob.ok", 401), ("eyJ.ann.outage", 503)):
         assert await port.status("/v1/topics", {"Authorization": f"Bearer {token}"}) == status
