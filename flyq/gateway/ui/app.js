@@ -23,6 +23,7 @@ import topics from "./pages/topics.js";
 import transactions from "./pages/transactions.js";
 import { hidden, hiddenNote, sessionLine, showSession, watchSession } from "./session.js";
 import { problemCount } from "./status.js";
+import { Table } from "./table.js";
 
 /** `lists` has the kinds of resources that a page lists, and that ACLs may hide. `detail` is the page of one item. */
 const PAGES = [
@@ -90,6 +91,7 @@ function show() {
   const navigated = Boolean(page);
   page?.close();
   const current = page = new Page(path, query, { onConnectionChange, onHealth });
+  Table.page = page;
   main.replaceChildren(staleNotice, page.node, timeZoneNote);
   markInNavigation(route.path);
   scrollTo(0, 0);
@@ -142,7 +144,7 @@ addEventListener("keydown", (event) => {
     event.key !== "/" || event.ctrlKey || event.metaKey || event.altKey ||
     event.target.closest("input, select, textarea")
   ) return;
-  const search = main.querySelector("input[type=search]");
+  const search = [...main.querySelectorAll("input[type=search]")].find((input) => input.offsetParent);
   if (search) {
     event.preventDefault();
     search.focus();

@@ -68,8 +68,23 @@ export function svg(tag, attributes = {}, ...children) {
 
 /** Replace an element's children. What has not changed is left in place, to preserve focus and selection. */
 export function setChildren(element, ...children) {
+  const controls = () => [...element.querySelectorAll("a, button, summary")];
+  const focused = element.contains(document.activeElement) ? document.activeElement : null;
+  const position = focused ? controls().indexOf(focused) : -1;
   update(element, appendChildren(document.createDocumentFragment(), children));
+  // A control that has been replaced passes the focus to its successor.
+  const successor = position >= 0 && !focused.isConnected && controls()[position];
+  if (successor && successor.tagName === focused.tagName && successor.textContent === focused.textContent) {
+    successor.focus({ preventScroll: true });
+  }
   return element;
+}
+
+const isPlainLink = (node) => node instanceof HTMLAnchorElement && !interactive.has(node);
+
+function copyAttributes(element, source) {
+  for (const name of element.getAttributeNames()) if (!source.hasAttribute(name)) element.removeAttribute(name);
+  for (const { name, value } of source.attributes) element.setAttribute(name, value);
 }
 
 function update(element, source) {
@@ -80,7 +95,10 @@ function update(element, source) {
     if (!old) element.append(node);
     else if (old.isEqualNode(node)) return;
     else if (old instanceof Text && node instanceof Text) updateText(old, node.data);
-    else if (!interactive.has(old) && !interactive.has(node) && old.cloneNode().isEqualNode(node.cloneNode())) {
+    else if (isPlainLink(old) && isPlainLink(node)) {
+      copyAttributes(old, node);
+      update(old, node);
+    } else if (!interactive.has(old) && !interactive.has(node) && old.cloneNode().isEqualNode(node.cloneNode())) {
       update(old, node);
     } else old.replaceWith(node);
   });

@@ -13,11 +13,18 @@ const MAX_UNWRAPPED_LENGTH = 15;
  * `wraps` is for names and other text of any length, which take several lines if the table lacks the width.
  * In a table that cannot be sorted, `shownIf(rows)` decides whether the column is shown.
  *
- * `key(row)` returns a row's stable ID. `onVisibleRows(rows)` is called when the rendered rows change.
+ * `key(row)` returns a row's stable ID. `onVisibleRows(rendered, nearby)` is called when the rendered rows change, or
+ * those of them that are on or near the screen.
  */
 export class Table {
+  /** The current page, whose URL keeps the sort order of each table. */
+  static page = null;
+
   constructor({ label, columns, key, empty = "No data.", onVisibleRows = null, open = null, sort = null }) {
-    Object.assign(this, { allColumns: columns, columns, key, empty, onVisibleRows, open, sorted: sort });
+    Object.assign(this, { allColumns: columns, columns, key, empty, onVisibleRows, open });
+    this.page = Table.page;
+    this.sortParameter = `sort-${slug(label)}`;
+    this.sorted = this.linkedOrder() ?? sort;
     this.rows = [];
     this.rendered = new Map();
     this.head = h("tr", {}, columns.map((column, index) => this.title(column, index)));
@@ -47,9 +54,17 @@ export class Table {
     return h("th", { scope: "col", class: columnClasses(column) }, name);
   }
 
+  /** Return the order that the URL names: a column, after a minus sign if it descends. */
+  linkedOrder() {
+    const name = this.page?.query.get(this.sortParameter) ?? "";
+    const index = this.columns.findIndex((column) => column.by && slug(column.title) === name.replace(/^-/, ""));
+    return name && index >= 0 ? { index, descending: name.startsWith("-") } : null;
+  }
+
   sort(index) {
     const descending = this.sorted?.index === index ? !this.sorted.descending : Boolean(this.columns[index].numeric);
     this.sorted = { index, descending };
+    this.page?.remember({ [this.sortParameter]: (descending ? "-" : "") + slug(this.columns[index].title) });
     this.set(this.unsortedRows);
   }
 
@@ -121,9 +136,17 @@ export class Table {
     if (first) elements.unshift(this.above);
     if (last < this.rows.length) elements.push(this.below);
     arrange(this.body, elements);
-    const shown = this.rows.slice(first, last);
-    const names = shown.map(this.key).join("\n");
-    if (this.onVisibleRows && names !== this.names) this.onVisibleRows(shown);
+    if (this.onVisibleRows) this.reportRows(this.rows.slice(first, last));
+  }
+
+  reportRows(shown) {
+    const margin = OVERSCAN_ROWS * ROW_HEIGHT;
+    const nearby = shown.filter((row) => {
+      const { top, bottom } = this.rendered.get(this.key(row)).line.getBoundingClientRect();
+      return bottom >= -margin && top <= innerHeight + margin;
+    });
+    const names = JSON.stringify([shown.map(this.key), nearby.map(this.key)]);
+    if (names !== this.names) this.onVisibleRows(shown, nearby);
     this.names = names;
   }
 
@@ -188,6 +211,8 @@ function wrapped(content) {
   node.title = node.textContent;
   return node;
 }
+
+const slug = (title) => title.toLowerCase().replace(/\W+/g, "-");
 
 const columnClasses = (column) =>
   [column.numeric && "num", column.hideIfNarrow && "low", column.kind].filter(Boolean).join(" ");
