@@ -19,11 +19,12 @@ from flyq.gateway.authenticator import HttpAuthenticator
 from flyq.gateway.client_tracking import tracking_client
 from flyq.gateway.dispatcher import http_handler
 from flyq.gateway.login import LoginPage, refusal_page, wants_html
-from flyq.gateway.origin import allowed_names, rejection_reason
+from flyq.gateway.origin import READ_METHODS, allowed_names, may_be_forged, rejection_reason
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.gateway.query import check_names, flag
 from flyq.gateway.quotas import metered
 from flyq.gateway.registry import RegistryApi, is_registry, registry_error
+from flyq.gateway.request_body import require_json
 from flyq.gateway.responses import error_response, json_response, status_of
 from flyq.gateway.rest.decoding import NO_SCHEMAS, Schemas
 from flyq.gateway.rest.live import LiveStreams
@@ -243,21 +244,7 @@ class Gateway:
     @web.middleware
     async def _middleware(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
         """Check `Host` and `Origin`, authenticate, apply quotas, and convert errors to responses."""
-        transport = request.transport
-        local = transport.get_extra_info("sockname") if transport is not None else None
-        headers = request.headers
-        # Following a link to the dashboard is a cross-site request. It is allowed, because the page contains no data.
-        is_navigation = request.method == "GET" and headers.get("Sec-Fetch-Dest") == "document"
-        is_navigation = is_navigation and request.path in (*PAGES, "/login")
-        section, names, tls = self._listeners[getattr(request.protocol, "listener", "")]
-        reason = rejection_reason(
-            headers.get("Host"),
-            headers.get("Origin"),
-            None if is_navigation else headers.get("Sec-Fetch-Site"),
-            names if tls is None else names | tls().names,
-            local[0] if local else "",
-            section,
-        )
+        reason = self._rejection_reason(request)
         if reason is not None:
             self.counts.origin_rejections += 1
             _log.warning("request from %s refused: %s", request.remote, reason)
@@ -266,6 +253,8 @@ class Gateway:
             await self._authenticate(request)
             with tracking_client(self._registry.clients, request):
                 check_names(request)
+                if request.method not in READ_METHODS and request.path.startswith("/v1/"):
+                    require_json(request)
                 result = await metered(self._registry, request, handler)
                 return result if request.method == "POST" else check_response_budget(self._registry, result)
         except FlyqError as error:
@@ -281,6 +270,26 @@ class Gateway:
             return response
         except web.HTTPException as error:
             return _error_for(request, InvalidRequest(error.reason), error.status)
+
+    def _rejection_reason(self, request: web.Request) -> str | None:
+        transport = request.transport
+        local = transport.get_extra_info("sockname") if transport is not None else None
+        headers = request.headers
+        # Following a link to the dashboard is a cross-site request. It is allowed, because the page contains no data.
+        is_navigation = request.method == "GET" and headers.get("Sec-Fetch-Dest") == "document"
+        is_navigation = is_navigation and request.path in (*PAGES, "/login")
+        section, names, tls = self._listeners[getattr(request.protocol, "listener", "")]
+        reason = rejection_reason(
+            headers.get("Host"),
+            headers.get("Origin"),
+            None if is_navigation else headers.get("Sec-Fetch-Site"),
+            names if tls is None else names | tls().names,
+            local[0] if local else "",
+            section,
+        )
+        if reason is None and may_be_forged(request.method, headers):
+            return "a browser's request must have an Origin header or a JSON Content-Type"
+        return reason
 
     async def _authenticate(self, request: web.Request) -> None:
         if self._authenticator is None:

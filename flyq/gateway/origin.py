@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
+READ_METHODS = ("GET", "HEAD")
+"""No route changes anything with these methods, because a link or an image can cause such a request."""
+_FORM_TYPES = ("application/x-www-form-urlencoded", "multipart/form-data", "text/plain", "")
 
 
 def split_host(value: str) -> tuple[str, int | None] | None:
@@ -67,6 +70,19 @@ def rejection_reason(
     if fetch_site is not None and fetch_site.strip().lower() not in ("same-origin", "none"):
         return "cross-site requests are not allowed"
     return None
+
+
+def may_be_forged(method: str, headers: Mapping[str, str]) -> bool:
+    """Return whether a page of another site may have caused a change that `rejection_reason` has let through.
+
+    Old browsers and some proxies omit the headers which that checks. Such a page can still only post a form's content
+    types, because anything else needs a CORS preflight, which the broker refuses.
+    """
+    if method != "POST" or "Origin" in headers or headers.get("Sec-Fetch-Site", "").lower() == "same-origin":
+        return False
+    agent = headers.get("User-Agent", "")
+    is_browser = "Referer" in headers or (agent.startswith("Mozilla/") and "PowerShell" not in agent)
+    return is_browser and headers.get("Content-Type", "").partition(";")[0].strip().lower() in _FORM_TYPES
 
 
 def _same_origin(origin: str, host: tuple[str, int | None]) -> bool:

@@ -22,6 +22,9 @@ MAX_WAITING = 64
 """The limit on requests waiting for memory. Each may have buffered the start of its body outside the budget."""
 _SMALL_BODY = 64 * KIB
 _DISCARD_SECONDS = 2.0
+_CONTENT_TYPES = ("application/json", "application/x-ndjson", "application/jsonl")
+"""A web page from another origin cannot send these without a CORS preflight, which the broker refuses."""
+_BROWSER_HEADERS = ("Origin", "Referer", "Sec-Fetch-Site", "Cookie")
 
 
 @dataclass
@@ -110,6 +113,25 @@ class BodyReader:
             raise web.HTTPRequestTimeout(reason="the request body did not arrive in time") from None
         except (ConnectionError, web.RequestPayloadError, HttpProcessingError):
             raise InvalidRequest("the request body is incomplete, or does not match its Content-Encoding") from None
+
+
+def require_json(request: web.Request) -> None:
+    """Raise `HTTPUnsupportedMediaType` unless the request's body is declared as JSON, or it has no route."""
+    is_json = request.content_type in _CONTENT_TYPES or _is_command_line_form(request)
+    if not is_json and request.match_info.http_exception is None:
+        raise web.HTTPUnsupportedMediaType(reason="Content-Type must be application/json; with curl, use --json")
+
+
+def _is_command_line_form(request: web.Request) -> bool:
+    """Return whether curl or wget sent the request with their default, form-encoded content type.
+
+    This must be false for browsers, because any web page can submit a form to the broker (CSRF).
+    """
+    return (
+        request.content_type == "application/x-www-form-urlencoded"
+        and not any(name in request.headers for name in _BROWSER_HEADERS)
+        and request.headers.get("User-Agent", "").lower().startswith(("curl/", "wget/"))
+    )
 
 
 async def defer_continue(request: web.Request) -> None:

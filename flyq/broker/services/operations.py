@@ -563,7 +563,7 @@ _DECLARED = (
     ServiceOperation(
         "evict_members", kg.EvictMembersRequest, kg.LeaveGroupResponse,
         lambda d: KafkaGroupHandlers(d.cluster, d.groups, d.authorizer).leave,
-        acl.on_group(Operation.READ), quotas.RATES, audit.GROUP,
+        acl.on_group(Operation.READ), quotas.RATES, audit.EVICTED_MEMBERS,
     ),
     ServiceOperation(
         "consumer_heartbeat", kg.ConsumerHeartbeatRequest, g.GroupHeartbeatResponse,
@@ -573,7 +573,7 @@ _DECLARED = (
     ServiceOperation(
         "kafka_offset_commit", kg.KafkaCommitRequest, kg.NamedOffsetsResponse,
         lambda d: KafkaOffsetHandlers(d.cluster, d.groups, d.authorizer).commit,
-        acl.COMMIT_NAMED_OFFSETS, quotas.RATES, audit.DENIALS_ONLY,
+        acl.COMMIT_NAMED_OFFSETS, quotas.RATES, audit.KAFKA_COMMIT,
     ),
     ServiceOperation(
         "kafka_offset_fetch", kg.KafkaOffsetsRequest, kg.NamedOffsetsResponse,
@@ -583,18 +583,18 @@ _DECLARED = (
     ServiceOperation(
         "delete_offsets", kg.DeleteOffsetsRequest, kg.NamedOffsetsResponse,
         lambda d: KafkaOffsetHandlers(d.cluster, d.groups, d.authorizer).delete,
-        acl.named_offsets(Operation.DELETE, Operation.READ), quotas.RATES, audit.GROUP,
+        acl.named_offsets(Operation.DELETE, Operation.READ), quotas.RATES, audit.DELETED_OFFSETS,
     ),
     # Administration by Kafka clients
     ServiceOperation(
         "alter_share_offsets", kg.AlterShareOffsetsRequest, kg.NamedOffsetsResponse,
         lambda d: ShareOffsetHandlers(d.cluster, d.groups).alter,
-        acl.named_offsets(Operation.READ, Operation.READ), quotas.RATES, audit.GROUP,
+        acl.named_offsets(Operation.READ, Operation.READ), quotas.RATES, audit.NEW_OFFSETS,
     ),
     ServiceOperation(
         "delete_share_offsets", kg.DeleteShareOffsetsRequest, kg.NamedOffsetsResponse,
         lambda d: ShareOffsetHandlers(d.cluster, d.groups).delete,
-        acl.named_offsets(Operation.DELETE, Operation.READ), quotas.RATES, audit.GROUP,
+        acl.named_offsets(Operation.DELETE, Operation.READ), quotas.RATES, audit.DELETED_SHARE_OFFSETS,
     ),
     ServiceOperation(
         "alter_broker_configs", kc.AlterBrokerConfigsRequest, m.Result, lambda d: BrokerConfigHandlers(d.cluster).alter,

@@ -34,10 +34,7 @@ from flyq.registry.writing import RAW
 
 T = TypeVar("T")
 
-_CONTENT_TYPES = ("application/json", "application/x-ndjson", "application/jsonl")
-"""A web page from another origin cannot send these without a CORS preflight, which the broker refuses."""
 _PARAMETERS = ("partial", "raw", "key_codec", "value_codec", "message")
-_BROWSER_HEADERS = ("Origin", "Referer", "Sec-Fetch-Site", "Cookie")
 _MAX_INLINE_PARSE_BYTES = 2 * limits.KIB
 """Larger bodies are parsed in a thread."""
 
@@ -100,8 +97,6 @@ class RestProduce:
         topic = (await self._dispatch(request, apis.METADATA, message))[0].topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
-        if request.content_type not in _CONTENT_TYPES and not _is_command_line_form(request):
-            raise web.HTTPUnsupportedMediaType(reason="Content-Type must be application/json; with curl, use --json")
         is_partial = flag(request.query, "partial")
         encoder = await self._encoder(request, topic.name)
         async with self._bodies.read(request, peer) as body:
@@ -188,15 +183,3 @@ class RestProduce:
         if reply.payload_released is not None:
             body.in_use.append(reply.payload_released)
         return reply.message.partitions
-
-
-def _is_command_line_form(request: web.Request) -> bool:
-    """Return whether curl or wget sent the request with their default, form-encoded content type.
-
-    This must be false for browsers, because any web page can submit a form to the broker (CSRF).
-    """
-    return (
-        request.content_type == "application/x-www-form-urlencoded"
-        and not any(name in request.headers for name in _BROWSER_HEADERS)
-        and request.headers.get("User-Agent", "").lower().startswith(("curl/", "wget/"))
-    )

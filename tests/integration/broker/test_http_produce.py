@@ -159,12 +159,12 @@ async def test_curl_can_post_a_json_lines_file_as_a_form_but_a_browser_cannot(ri
     await rig.create("t")
     curl = {"Content-Type": "application/x-www-form-urlencoded", "User-Agent": "curl/8.5.0"}
     body = b'{"value": "}{ a+b%20"}{"value": {"n": 1.10}} {\n"value": "c"}\r\n'
-    for browser in (
-        {"User-Agent": "Mozilla/5.0"},
-        {"Origin": f"http://127.0.0.1:{rig.port}"},
-        {"Referer": "http://a/"},
+    for browser, refusal in (
+        ({"User-Agent": "Mozilla/5.0"}, 403),
+        ({"Origin": f"http://127.0.0.1:{rig.port}"}, 415),
+        ({"Referer": "http://a/"}, 403),
     ):
-        assert (await post(rig, body, headers=curl | browser))[0] == 415
+        assert (await post(rig, body, headers=curl | browser))[0] == refusal
     for wrong in (b'{"value": "a"}{"value":', b'{"value": "a"},{"value": "b"}', b'{"value": "a"}x'):
         status, response = await post(rig, wrong, headers=curl)
         assert (status, response["error"]["details"]) == (400, {"record": 1})

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 import flyq
 from flyq.broker.services.policies.audit import Auditor
+from flyq.broker.services.policies.outside_commits import LAST_ADVANCE
 from flyq.kafka.apis import APIS
 from flyq.kafka.codec import Message
 from flyq.kafka.config_names import BROKER, GROUP, TOPIC
@@ -99,7 +100,7 @@ def group_rows(name: str) -> list[Row]:
         Row(g.HeartbeatRequest(name), "read group"),
         Row(g.LeaveGroupRequest(name, "m", members=[g.LeavingMember("m")]), "read group"),
         Row(g.LeaveGroupRequest(name, members=[g.LeavingMember("", "instance")]), "read group", True),
-        Row(o.OffsetCommitRequest(name, topics=[commit]), "read group, read topic"),
+        Row(o.OffsetCommitRequest(name, topics=[commit]), "read group, read topic", changes=True),
         Row(o.OffsetFetchRequest(name, query.topics, groups=[query]), "describe group, describe topic"),
         Row(o.OffsetDeleteRequest(name, [delete]), "delete group, read topic", True),
         Row(group_admin.DescribeGroupsRequest([name]), "describe group"),
@@ -291,6 +292,18 @@ async def test_every_request_needs_exactly_its_acls_and_is_audited(secured: Secu
         async with secured.granted(needed):
             assert not denials(await secured.raw.call(row.request, row.version)), row
             assert secured.audited() == ({CHANGE} if row.changes else set()), row
+
+
+@pytest.mark.slow
+async def test_resets_are_audited_but_a_consumer_without_membership_does_not_flood_the_log(secured: Secured) -> None:
+    async with secured.granted(rules("read group, read topic")):
+        for offset in (0, *range(1, 15), 14, 3):
+            topic = group_offsets.CommitTopic(NAME, [group_offsets.CommitPartition(0, offset)])
+            await secured.raw.call(group_offsets.OffsetCommitRequest(NAME, topics=[topic]))
+        events = [event for event in secured.audit if event.who == "User:ann"]
+    assert [event.about.rpartition(" to ")[2] for event in events] == [*map(str, range(1, 11)), "3"]
+    assert [LAST_ADVANCE in event.about for event in events].index(True) == 9
+    assert (events[-1].about, events[-1].outcome) == (f"kafka offset commit {NAME}, {NAME}-0 to 3", "")
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -111,6 +112,17 @@ async def test_refusals_and_an_unclean_recovery(rig: Rig) -> None:
         ("change", "User:ann", "recover partition 7-0 from broker 2: the disk of 1 is gone", ""),
         ("change", "User:ann", "create topics t0, t1, t2, t3, t4, t5, t6, t7", ""),
     ]
+
+
+async def test_a_change_is_recorded_although_its_client_disconnects(rig: Rig) -> None:
+    auditor = Auditor(lambda: rig.image, rig.guards.audit, lambda text, who: None, {})
+    operation, reply = OPERATIONS[m.DeleteTopicsRequest], asyncio.get_running_loop().create_future()
+    handle = auditor.audited(operation.name, operation.audit, lambda _: reply)
+    result = handle(ServiceRequest(PEER, m.DeleteTopicsRequest(["t"])))
+    reply.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await result
+    assert await rig.events() == [("change", "User:ann", "delete topics t", "interrupted; it may have taken effect")]
 
 
 async def test_denied_access_to_metrics_is_recorded(rig: Rig) -> None:

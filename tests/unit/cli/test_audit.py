@@ -77,3 +77,24 @@ def test_previous_values_need_the_wide_table(tmp_path: Path, capsys: pytest.Capt
     for options in [], ["--wide"], ["--format", "json"]:
         assert run(["admin", "audit", "list", str(tmp_path), *options]) == 0
         assert ("t: retention.ms=-1" in capsys.readouterr().out) == bool(options)
+
+
+def test_nothing_is_omitted_silently(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def listed(*options: str) -> tuple[int, str]:
+        assert run(["admin", "audit", "list", str(tmp_path), "--event", "change", "--format", "json", *options]) == 0
+        output = capsys.readouterr()
+        return len(json.loads(output.out)["events"]), output.err
+
+    log = AuditLog(OsFileSystem(), str(tmp_path), lambda: 1_000_000_000_000)
+    for number in range(110):
+        log.note(Event(CHANGE, about=f"alter group {number}"))
+    log.stop()
+    since = ("--since", "2001-01-01T00:00:00Z")
+    assert listed(*since) == (110, "")
+    assert "only the newest 100 of 110" in listed()[1]
+    assert "only the newest 5 of 110" in listed(*since, "-n", "5")[1]
+    (file,) = (tmp_path / "audit").iterdir()
+    file.write_text(file.read_text().partition("\n")[2].replace('"stopped"', '"lost"') + "damaged\n")
+    count, notes = listed(*since)
+    assert count == 109
+    assert "older files have been deleted" in notes and "could not write" in notes and "1 line(s) cannot" in notes

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from flyq.broker.services.policies.outside_commits import OutsideCommits
 from flyq.broker.services.policies.previous_values import previous_values
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAuthorized, error_from_code
@@ -19,6 +20,8 @@ from flyq.model.reports.limits import abbreviate
 from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, ServiceResult
 from flyq.model.security import ANONYMOUS, Acl
 from flyq.security.audit.log import CHANGE, DENIED, Event
+
+INTERRUPTED = "interrupted; it may have taken effect"
 
 
 class AuditPolicy(NamedTuple):
@@ -38,6 +41,21 @@ NAME_ONLY = AuditPolicy(lambda message, image: ())
 TOPICS = AuditPolicy(lambda message, image: map(_topic, message.topics))
 PARTITIONS = AuditPolicy(lambda message, image: [_partition(ref, image) for ref in message.partitions])
 GROUP = AuditPolicy(lambda message, image: [group_text(message.group)])
+NEW_OFFSETS = AuditPolicy(lambda message, image: _new_offsets(message))
+KAFKA_COMMIT = AuditPolicy(lambda message, image: _new_offsets(message))
+"""Records only the commits that `OutsideCommits` selects."""
+DELETED_OFFSETS = AuditPolicy(
+    lambda message, image: [group_text(message.group), *(f"{it.topic}-{it.partition}" for it in message.partitions)]
+)
+DELETED_SHARE_OFFSETS = AuditPolicy(
+    lambda message, image: [group_text(message.group), *(item.topic for item in message.partitions)]
+)
+EVICTED_MEMBERS = AuditPolicy(
+    lambda message, image: [
+        group_text(message.group),
+        *(group_text(name or member) for member, name in message.members),
+    ]
+)
 GROUPS = AuditPolicy(lambda message, image: map(group_text, message.groups))
 TRANSACTION = AuditPolicy(lambda message, image: [group_text(message.transactional_id)])
 CONFIGS = AuditPolicy(lambda message, image: _settings(message.set_configs, message.remove_configs))
@@ -114,6 +132,7 @@ class Auditor:
         self._write = write
         self._publish = publish
         self._topic_defaults = topic_defaults
+        self._outside_commits = OutsideCommits()
 
     def denied(self, peer: Peer, operation: str, error: FlyqError) -> None:
         """Record the denial of a request, or of one of its items, if `error` is `NotAuthorized`."""
@@ -133,26 +152,45 @@ class Auditor:
             image = self._image()
             previous = previous_values(message, image, self._topic_defaults)
             record = partial(self._record_change, request.peer, operation, [*subjects(message, image)], previous)
-            try:
-                result = handler(request)
-            except FlyqError as error:
-                record(error.message)
-                raise
-            if result is not None and not isinstance(result, Reply):
-                return _record_when_done(result, record)
-            record(_outcome(result))
-            return result
+            return _run_and_record(handler, request, record)
 
-        return handle
+        def handle_commit(request: ServiceRequest[Any]) -> ServiceResult:
+            message, peer = request.message, request.peer
+            if message.generation >= 0:
+                return handler(request)
+            image = self._image()
+            if (notes := self._outside_commits.notes(peer.remote, message, image)) is None:
+                return handler(request)
+            group, *offsets = subjects(message, image)
+            # It may be a consumer's, so it stays off the dashboard's short list of events.
+            record = partial(self._write_change, peer, operation, [group, *notes, *offsets], "")
+            return _run_and_record(handler, request, record)
+
+        return handle_commit if policy is KAFKA_COMMIT else handle
+
+    def _write_change(self, peer: Peer, operation: str, subjects: Sequence[str], previous: str, outcome: str) -> None:
+        about = f"{operation.replace('_', ' ')} {', '.join(subjects)}".rstrip()
+        self._write(Event(CHANGE, peer.principal, peer.remote, about, outcome, previous=previous))
 
     def _record_change(self, peer: Peer, operation: str, subjects: Sequence[str], previous: str, outcome: str) -> None:
+        self._write_change(peer, operation, subjects, previous, outcome)
         action = operation.replace("_", " ")
-        about = f"{action} {', '.join(subjects)}".rstrip()
-        self._write(Event(CHANGE, peer.principal, peer.remote, about, outcome, previous=previous))
         # The client id is chosen by the client, so it is shown only for anonymous connections.
         name = peer.principal if peer.principal != ANONYMOUS else peer.client_id or peer.principal
         client = f"{name} at {peer.remote}" if peer.remote else name
         self._publish(f"{action} {abbreviate(subjects)}".rstrip() + (f": {outcome}" if outcome else ""), client)
+
+
+def _run_and_record(handler: ServiceHandler, request: ServiceRequest, record: Callable[[str], None]) -> ServiceResult:
+    try:
+        result = handler(request)
+    except FlyqError as error:
+        record(error.message)
+        raise
+    if result is not None and not isinstance(result, Reply):
+        return _record_when_done(result, record)
+    record(_outcome(result))
+    return result
 
 
 async def _record_when_done(result: Awaitable[Reply | None], record: Callable[[str], None]) -> Reply | None:
@@ -160,6 +198,9 @@ async def _record_when_done(result: Awaitable[Reply | None], record: Callable[[s
         reply = await result
     except FlyqError as error:
         record(error.message)
+        raise
+    except BaseException:  # usually a cancellation, because the client has disconnected
+        record(INTERRUPTED)
         raise
     record(_outcome(reply))
     return reply
@@ -171,6 +212,10 @@ def _topic(topic: Any) -> str:
     changes = _settings(topic.set_configs, topic.remove_configs)
     changes += [f"{topic.partitions} partitions"] if topic.partitions else []
     return f"{topic.name} ({', '.join(changes)})"
+
+
+def _new_offsets(message: Any) -> list[str]:
+    return [group_text(message.group), *(f"{it.topic}-{it.partition} to {it.offset}" for it in message.partitions)]
 
 
 def _settings(changed: Mapping[str, object], removed: Sequence[str]) -> list[str]:
@@ -202,7 +247,7 @@ def _outcome(reply: Reply | None) -> str:
     """Return the first error message of a reply or its items, or an empty string on success."""
     message: Any = reply.message if reply is not None else None
     results = [message, *(getattr(message, "topics", None) or getattr(message, "partitions", None) or [])]
-    for field in ("groups", "users", "tokens"):
+    for field in ("groups", "users", "tokens", "members"):
         results += getattr(message, field, None) or []
     for result in results:
         if getattr(result, "error", 0):

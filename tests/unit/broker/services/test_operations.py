@@ -28,7 +28,6 @@ CLIENT_TRAFFIC |= {
     "leave_group",
     "classic_heartbeat",
     "consumer_heartbeat",
-    "kafka_offset_commit",
     "init_transactions",
     "add_partitions_to_transaction",
     "add_group_to_transaction",
