@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Set
 
 from flyq.groups.assignors import Assignment
 from flyq.groups.members import PROPOSAL_RETRY_SECONDS, ActiveMember
-from flyq.groups.target import compute_target
+from flyq.groups.target import compute_target, without_paused
 from flyq.metadata.commands.group_commands import SetMember
 from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
@@ -73,7 +73,8 @@ class ActiveGroup:
             if live is None or live.left_temporarily or not live.is_departing:
                 subscribers.append((member, member.topics if live is None or live.topics is None else live.topics))
         configs = self.state.configs
-        self.target = {} if self.state.share else compute_target(image, configs, subscribers, self.plugin_status)
+        target = {} if self.state.share else compute_target(image, configs, subscribers, self.plugin_status)
+        self.target = without_paused(image, self.state, target)
         self.mark_for_reconcile(self.state.members)
         return any(self.target_of(member) != before[member.member_id] for member in self.state.members.values())
 

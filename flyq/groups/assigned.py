@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from flyq.groups.classic.consumer_protocol import decode_assignment
+from flyq.metadata.image.consumer_protocol import decode_assignment
 from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.messages.group import CONSUMER, Generation

@@ -36,7 +36,8 @@ from flyq.groups.members import (
     Wait,
     printable,
 )
-from flyq.groups.other_protocol import FOR_CLASSIC_MEMBERS, has_only_consumers, waiting_error
+from flyq.groups.other_protocol import FOR_CLASSIC_MEMBERS, waiting_error
+from flyq.groups.pauses.status import announce_pauses
 from flyq.groups.target import shared_partitions
 from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember
 from flyq.metadata.controller.group_type import wrong_type_text
@@ -237,7 +238,7 @@ class GroupCoordinator:
                 return
             group = self._groups[group_id] = ActiveGroup(group_id, GroupState(), self._pending_groups)
         before, group.state = group.state, state
-        if before.configs != state.configs:
+        if before.configs != state.configs or before.pauses is not state.pauses:
             group.schedule_rebalance(moment.now)
         if before.members is state.members:
             return
@@ -309,7 +310,7 @@ class GroupCoordinator:
         kind, group_id, member_id = key
         if kind == "join":
             joining = self._joining.pop((group_id, member_id), None)
-            if OTHER_PROTOCOL in error.details and has_only_consumers(self._stored(group_id)):
+            if OTHER_PROTOCOL in error.details and self._stored(group_id).has_only_consumers:
                 error = waiting_error(FOR_CLASSIC_MEMBERS)  # a classic consumer's join was applied first (O11)
             if joining is not None and joining.token is not None:
                 self._respond_error(joining.token, joining.request, error)
@@ -392,18 +393,23 @@ class GroupCoordinator:
             epoch=state.epoch, assigned=sorted(assignment), session_ms=state.session_ms, heartbeat_ms=interval
         )
         response.progress = group.progress(state)
+        if group.state.pauses:
+            announce_pauses(group.state, response)
         self._queue_response(token, request, response)
 
     def _share_response(self, group: ActiveGroup, state: MemberState, live: ActiveMember) -> GroupHeartbeatResponse:
         configs = group.state.configs
         key = HEARTBEAT_MS if HEARTBEAT_MS in configs and SHARE_HEARTBEAT_MS not in configs else SHARE_HEARTBEAT_MS
-        return GroupHeartbeatResponse(
+        response = GroupHeartbeatResponse(
             epoch=state.epoch,
             assigned=shared_partitions(self.image, state.topics if live.topics is None else live.topics),
             session_ms=state.session_ms,
             heartbeat_ms=min(numeric_config(configs, key), state.session_ms // 3),
             progress=ASSIGNED,
         )
+        if group.state.pauses:
+            announce_pauses(group.state, response)
+        return response
 
     def _fail_pending_leave(self, live: ActiveMember, error: FlyqError) -> None:
         if live.pending_leave is not None:
@@ -514,7 +520,7 @@ class GroupCoordinator:
     def _must_wait(self, request: GroupHeartbeatRequest) -> bool:
         """Whether a consumer joins a group of classic consumers (O11). The controller refuses other mixtures."""
         group = self._stored(request.group)
-        return not request.share and group.classic is not None and len(group.members) > 0 and has_only_consumers(group)
+        return not request.share and group.classic is not None and len(group.members) > 0 and group.has_only_consumers
 
     def replace_instance(self, group_id: bytes, instance: bytes, moment: Moment) -> None:
         """Remove the static member whose instance id a waiting classic client has, if it no longer consumes (O11)."""

@@ -11,7 +11,7 @@ from typing import TypeAlias, TypeVar
 
 import msgspec
 
-from flyq.groups.classic.consumer_protocol import decode_subscription
+from flyq.metadata.image.consumer_protocol import decode_subscription
 from flyq.metadata.image.group_image import GroupState, MemberState
 
 DEPLOY_MS = 300_000

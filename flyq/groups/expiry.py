@@ -111,7 +111,7 @@ def _expired_offsets(group_id: bytes, group: GroupState, before_ms: int) -> Iter
         yield group_id, topic_id, 0
     if group.share and RETENTION_MS not in group.configs:
         return  # without its entries, a queue would repeat or skip jobs (Q12)
-    if len(group.members) or group.emptied_ms >= before_ms:
+    if len(group.members) or group.pauses or group.emptied_ms >= before_ms:
         return
     if group_id == DEAD_LETTER_GROUP:
         return  # without its offsets, replayed letters would be waiting again

@@ -33,7 +33,7 @@ class GroupStateCache:
         self._states: dict[bytes, tuple[object, str]] = {}
 
     def get(self, image: MetadataImage, group_id: bytes, group: GroupState) -> str:
-        """Return the group's state, from the cache if its members, assignor and topics are unchanged."""
+        """Return the group's state, from the cache if its members, assignor, topics and pauses are unchanged."""
         cached = self._states.pop(group_id, None)
         if not len(group.members) or group.classic is not None:
             return group_state(image, group)
@@ -46,7 +46,7 @@ class GroupStateCache:
             sum(member.left_temporarily for member in members),
             max(member.epoch for member in members),
         )
-        inputs = (version, assignor_of(group.configs), partition_counts(image, topics))
+        inputs = (version, assignor_of(group.configs), partition_counts(image, topics), group.pauses)
         if cached is None or cached[0] != inputs:
             cached = inputs, group_state(image, group)
         self._states[group_id] = cached

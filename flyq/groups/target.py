@@ -10,6 +10,7 @@ from flyq.groups.assignors import ASSIGNORS, Assignment, Assignor, Candidate
 from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
 from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.paused_partitions import is_key_paused
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
 from flyq.model.plugin_status import PluginStatus
@@ -44,11 +45,21 @@ def compute_target(
     return {member: _limit_assignment(keys) for member, keys in target.items()}
 
 
+def without_paused(image: MetadataImage, group: GroupState, target: Assignment) -> Assignment:
+    """Remove the paused partitions from a target, so that they are assigned to nobody (O12)."""
+    if not group.pauses:
+        return target
+    return {
+        member: {key for key in keys if not is_key_paused(image, group.pauses, key)} for member, keys in target.items()
+    }
+
+
 def target_from_metadata(image: MetadataImage, group: GroupState) -> Assignment:
     """Compute the target from the metadata alone, which any broker can do."""
     if group.share:
         return {}
-    return compute_target(image, group.configs, [(member, member.topics) for member in group.members.values()])
+    subscribers = [(member, member.topics) for member in group.members.values()]
+    return without_paused(image, group, compute_target(image, group.configs, subscribers))
 
 
 def shared_partitions(image: MetadataImage, names: Iterable[str]) -> list[PartitionKey]:

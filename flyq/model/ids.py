@@ -16,6 +16,8 @@ KAFKA_MEMBERS = (KAFKA_MEMBER, KAFKA_EARLIEST_MEMBER)
 KAFKA_EARLIEST_OFFSET = -2
 SHARE_MEMBER = b"flyq-share"
 """Marks the checkpoint of a share group."""
+MOVED_MEMBER = b"flyq-moved"
+"""Marks an offset that was reset while its group had members. Only the partition's owner may replace it (O13)."""
 REWOUND_MEMBER = b"flyq-rewound"
 """Marks a committed offset that was moved back because records before that offset were lost."""
 

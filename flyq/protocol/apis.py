@@ -22,6 +22,7 @@ from flyq.model.messages import log_level as ll
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
+from flyq.model.messages import pause as pa
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import registry as rg
@@ -89,7 +90,7 @@ LIST_GROUPS = _register(24, "list_groups", o.ListGroupsRequest, o.ListGroupsResp
 DESCRIBE_GROUPS = _register(25, "describe_groups", o.DescribeGroupsRequest, o.DescribeGroupsResponse)
 DELETE_GROUPS = _register(26, "delete_groups", o.DeleteGroupsRequest, o.GroupResults)
 REMOVE_MEMBERS = _register(27, "remove_members", o.RemoveMembersRequest, o.RemoveMembersResponse)
-RESET_OFFSETS = _register(28, "reset_offsets", o.ResetOffsetsRequest, o.GroupResult)
+RESET_OFFSETS = _register(28, "reset_offsets", o.ResetOffsetsRequest, o.ResetOffsetsResponse)
 ALTER_GROUP = _register(29, "alter_group", o.AlterGroupRequest, o.GroupResult)
 LOOKUP = _register(30, "lookup", lk.LookupRequest, lk.LookupResponse, SHARED_LOOKUP)
 DESCRIBE_COMPACTION = _register(32, "describe_compaction", k.DescribeCompactionRequest, k.DescribeCompactionResponse)
@@ -150,6 +151,8 @@ GIVE_UP_REMOTE_STORE = _register(96, "give_up_remote_store", rm.GiveUpRemoteStor
 DESCRIBE_SCHEMAS = _register(100, "describe_schemas", rg.DescribeSchemasRequest, rg.SchemasResponse)
 REGISTER_SCHEMA = _register(101, "register_schema", rg.RegisterSchemaRequest, rg.SchemasResponse)
 ALTER_SCHEMAS = _register(102, "alter_schemas", rg.AlterSchemasRequest, rg.SchemasResponse)
+PAUSE_GROUP = _register(105, "pause_group", pa.PauseGroupRequest, pa.PauseGroupResponse)
+RESUME_GROUP = _register(106, "resume_group", pa.ResumeGroupRequest, pa.ResumeGroupResponse)
 
 
 def find_api(key: int, version: int) -> Api:

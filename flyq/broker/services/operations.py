@@ -19,6 +19,7 @@ from flyq.broker.services.admin.clients import describe_client_problems, list_cl
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.admin.history import HistorySource, describe_history
 from flyq.broker.services.admin.log_level import alter_log_level, describe_log_level
+from flyq.broker.services.admin.pauses import PauseHandlers
 from flyq.broker.services.admin.reassignments import ReassignmentHandlers
 from flyq.broker.services.admin.remote_store import give_up_remote_store, verify_remote_log
 from flyq.broker.services.admin.replicas import ReplicaHandlers
@@ -63,6 +64,7 @@ from flyq.model.messages import log_level as ll
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
+from flyq.model.messages import pause as pa
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import registry as rg
@@ -497,9 +499,18 @@ _DECLARED = (
         acl.per_group(Operation.DELETE, o.GroupResult), quotas.RATES, audit.GROUPS,
     ),
     ServiceOperation(
-        "reset_offsets", o.ResetOffsetsRequest, o.GroupResult,
+        "reset_offsets", o.ResetOffsetsRequest, o.ResetOffsetsResponse,
         lambda d: group_admin.GroupAdminHandlers(d.cluster, d.groups).reset_offsets,
-        acl.RESET_OFFSETS, quotas.RATES, audit.GROUP,
+        acl.RESET_OFFSETS, quotas.RATES, audit.RESET,
+    ),
+    ServiceOperation(
+        "pause_group", pa.PauseGroupRequest, pa.PauseGroupResponse, lambda d: PauseHandlers(d.cluster, d.groups).pause,
+        acl.PAUSE_GROUP, quotas.RATES, audit.PAUSE,
+    ),
+    ServiceOperation(
+        "resume_group", pa.ResumeGroupRequest, pa.ResumeGroupResponse,
+        lambda d: PauseHandlers(d.cluster, d.groups).resume,
+        acl.PAUSE_GROUP, quotas.RATES, audit.PAUSE,
     ),
     ServiceOperation(
         "alter_group", o.AlterGroupRequest, o.GroupResult,

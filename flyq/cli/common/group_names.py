@@ -9,6 +9,8 @@ from flyq.model.errors import FlyqError, UnknownGroup, UnknownMember, UsageError
 from flyq.model.inputs.typed_names import group_bytes, id_text
 from flyq.model.names import member_text as member_text
 
+NO_MATCHING_GROUP = "no group matches the expression; see flyq admin groups list"
+
 
 def select_groups(names: Sequence[str], known: Iterable[bytes], *, regex: bool) -> list[bytes]:
     """Return the named groups or, with `regex`, the known groups whose displayed ID matches. Raises `UsageError`."""

@@ -25,6 +25,7 @@ from flyq.model.reports.lag_rows import (
     uncommitted_offsets,
     unscheduled_offsets,
 )
+from flyq.model.reports.pauses import pause_document
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient
@@ -74,6 +75,7 @@ def describe_group(
         "members": [member_row(member, names) for member in info.members],
         "offsets": [_offset_row(row, owners.get((row.topic_id, row.partition))) for row in rows],
         **({"queue": True} if info.share else {}),
+        **({"pauses": [pause_document(pause) for pause in info.pauses]} if info.pauses else {}),
         **total.queue_fields(),
         **unknown_field(total.unknown_starts),
         **retention_fields(*reports.of(info.group)),

@@ -7,6 +7,7 @@ from flyq.client.admin.groups import GroupAdmin
 from flyq.client.admin.indexes import IndexAdmin
 from flyq.client.admin.log_level import LogLevelAdmin
 from flyq.client.admin.partitions import PartitionAdmin
+from flyq.client.admin.pauses import PauseAdmin
 from flyq.client.admin.reassignments import ReassignmentAdmin
 from flyq.client.admin.remote_store import RemoteStoreAdmin
 from flyq.client.admin.security import SecurityAdmin
@@ -16,6 +17,7 @@ from flyq.client.admin.transactions import TransactionAdmin
 
 class Admin(
     GroupAdmin,
+    PauseAdmin,
     TopicAdmin,
     TransactionAdmin,
     ReassignmentAdmin,

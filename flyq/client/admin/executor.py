@@ -12,9 +12,12 @@ from flyq.client.cluster.connection import Connection
 from flyq.model.errors import (
     BrokerUnreachable,
     FlyqError,
+    InvalidRequest,
     OutcomeUnknown,
     RequestTimedOut,
+    UnknownApi,
 )
+from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
 from flyq.model.messages import core as m
 from flyq.protocol.apis import METADATA, Api, Q, R
 
@@ -71,6 +74,15 @@ class RequestExecutor:
         finally:
             request_task.cancel()
             hang_detector.cancel()
+
+    async def write_operator_action(self, api: Api[Q, R], request: Q, timeout_ms: int) -> R:
+        """Like `write`, for an operation of feature level 14, which a broker of 0.12.0 does not know."""
+        try:
+            return await self.write(api, request, timeout_ms)
+        except UnknownApi:
+            raise InvalidRequest(
+                f"{api.name.replace('_', ' ')} needs feature level {OPERATOR_ACTIONS_LEVEL}; upgrade every broker first"
+            ) from None
 
     async def _wait_until_hung(self, connection: Connection) -> None:
         """Return once a metadata request to the broker times out and another broker has become the controller."""

@@ -5,9 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.consumer.lag import measure_lag
-from flyq.model.errors import FlyqError, NotAvailable, error_from_code
+from flyq.model.errors import FlyqError, GroupHasMembers, NotAvailable, error_from_code
+from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 from flyq.model.messages import offset as o
@@ -112,15 +115,26 @@ class GroupRequests:
             self._cluster, offsets, timeout=timeout, times=times, read_uncommitted=read_uncommitted
         )
 
-    async def reset_offsets(
-        self, group: bytes, resets: Sequence[o.ResetPartition], *, timeout_ms: int = 30_000, dry_run: bool = False
-    ) -> None:
-        """Send offset resets that the CLI has prepared. They are atomic only if they fit in one request."""
-        for part in split_resets(resets):
-            request = o.ResetOffsetsRequest(group, part, timeout_ms, dry_run)
-            response = await self._executor.write(apis.RESET_OFFSETS, request, timeout_ms)
-            if response.error:
-                raise error_from_code(response.error, response.message, response.details)
+    async def reset_in_parts(self, request: o.ResetOffsetsRequest) -> list[int]:
+        """Like `reset`, for any number of partitions. They are reset atomically only if they fit in one request."""
+        before: list[int] = []
+        for part in split_resets(request.partitions):
+            before += await self.reset(replace(request, partitions=part))
+        return before
+
+    async def reset(self, request: o.ResetOffsetsRequest) -> list[int]:
+        """Reset offsets, and return `ResetOffsetsResponse.before`."""
+        try:
+            response = await self._executor.write(apis.RESET_OFFSETS, request, request.timeout_ms)
+        except GroupHasMembers as error:
+            if request.pause and error.details.get("members"):  # a broker of 0.12.0 ignores `pause`
+                level = f"feature level {OPERATOR_ACTIONS_LEVEL}"
+                message = f"{error.message}, or upgrade every broker: the reset of a running group needs {level}"
+                raise GroupHasMembers(message, error.details) from None
+            raise
+        if response.error:
+            raise error_from_code(response.error, response.message, response.details)
+        return response.before
 
 
 def split_resets(resets: Sequence[o.ResetPartition]) -> list[list[o.ResetPartition]]:

@@ -31,6 +31,7 @@ from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import AT_LATEST, PartitionRef, Result
 from flyq.model.messages.departures import Departure
+from flyq.model.messages.pause import PauseInfo
 from flyq.model.messages.share import DescribeJobsResponse, PartitionJobs
 from flyq.model.reports.lag_rows import committed_offsets, partition_lags
 from flyq.model.reports.queue_jobs import QueueJobs, jobs_request, merge_jobs
@@ -65,6 +66,7 @@ class GroupDescription(msgspec.Struct, frozen=True):
     offsets: dict[TopicPartition, OffsetAndMetadata] = {}
     error: FlyqError | None = None
     share: bool = False
+    pauses: list[PauseInfo] = []
 
 
 @checked_methods
@@ -93,7 +95,7 @@ class GroupAdmin(TopicAdmin):
             raise_errors: If false, report errors in the result instead of raising the first.
 
         Returns:
-            The members, assignments, committed offsets and configuration by group ID.
+            The members, assignments, committed offsets, configuration and pauses by group ID.
 
         Raises:
             UnknownGroup: The group does not exist.
@@ -268,26 +270,42 @@ class GroupAdmin(TopicAdmin):
         group: GroupName,
         offsets: Mapping[TopicPartition, int | OffsetAndMetadata | None],
         *,
+        reason: str = "",
+        fence: bool = False,
         dry_run: bool = False,
         timeout_ms: int | timedelta = 30_000,
     ) -> None:
-        """Atomically set the committed offsets of an empty group, creating the group if needed.
+        """Atomically set the committed offsets of a group, creating the group if needed.
+
+        If the group is running, the broker pauses the partitions, waits for their release, resets and resumes them.
 
         Args:
             group: The group ID.
             offsets: New offsets for 1 to 5,000 partitions. `None` deletes a committed offset.
+            reason: Why, for the audit log and the workers' logs.
+            fence: Remove the members that have not released after ten seconds. In a queue, stop waiting for jobs then.
             dry_run: Validate the request without applying it.
-            timeout_ms: How long the broker may take, in milliseconds.
+            timeout_ms: How long the broker may take, including the wait, in milliseconds.
 
         Raises:
-            GroupHasMembers: The group has active members.
+            GroupHasMembers: The members did not release the partitions in time. Nothing was changed.
+            WrongGroupType: The group is running, and belongs to Kafka Streams or Kafka Connect.
             UnknownTopic: A topic does not exist.
             UnknownPartition: A partition does not exist.
             OffsetConflict: An offset was changed concurrently.
             OffsetOutOfRange: The group is a queue, and an offset is beyond the end of its partition.
             UsageError: `offsets` is empty or too large.
         """
-        timeout_ms = to_ms(timeout_ms)
+        request = await self._reset_request(group, offsets, to_ms(timeout_ms), dry_run)
+        await self._groups.reset(msgspec.structs.replace(request, pause=True, fence=fence, reason=reason))
+
+    async def _reset_request(
+        self,
+        group: GroupName,
+        offsets: Mapping[TopicPartition, int | OffsetAndMetadata | None],
+        timeout_ms: int,
+        dry_run: bool,
+    ) -> o.ResetOffsetsRequest:
         if not 1 <= len(offsets) <= MAX_COMMIT_ENTRIES:
             raise UsageError(f"a reset must cover 1 to {MAX_COMMIT_ENTRIES} partitions, not {len(offsets)}")
         parts = []
@@ -303,7 +321,7 @@ class GroupAdmin(TopicAdmin):
         positions = {TopicPartition(*tp): p.offset for tp, p in zip(offsets, parts, strict=True) if p.offset}
         if positions and (await self._groups.describe([request.group]))[request.group].share:
             await self._check_within_logs(positions, timeout_ms)
-        await self._write_or_raise(apis.RESET_OFFSETS, request, timeout_ms)
+        return request
 
     async def delete_group_offsets(
         self,
@@ -403,7 +421,7 @@ class GroupAdmin(TopicAdmin):
     async def import_group_offsets(
         self, data: Mapping[str, Any], group: GroupName | None = None, *, dry_run: bool = False
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Apply exported offsets, as `reset_group_offsets` does.
+        """Apply exported offsets to a group without members, as `reset_group_offsets` does.
 
         Args:
             data: The result of `export_group_offsets`.
@@ -429,7 +447,7 @@ class GroupAdmin(TopicAdmin):
             name: GroupName = data["group"] if group is None else group
         except (KeyError, TypeError, ValueError) as error:
             raise InvalidRequest(f"invalid offset export: {error!r}") from None
-        await self.reset_group_offsets(name, offsets, dry_run=dry_run)
+        await self._groups.reset(await self._reset_request(name, offsets, 30_000, dry_run))
         return offsets
 
     async def _topic_names(self) -> dict[int, str]:
@@ -477,4 +495,6 @@ def _group_description(group: bytes, info: o.GroupInfo, names: Mapping[int, str]
         for e in info.offsets
         if e.topic_id in names and (offset := as_offset(e)) is not None
     }
-    return GroupDescription(group, info.state, info.coordinator, dict(info.configs), members, offsets, share=info.share)
+    return GroupDescription(
+        group, info.state, info.coordinator, dict(info.configs), members, offsets, share=info.share, pauses=info.pauses
+    )

@@ -10,7 +10,15 @@ from contextlib import suppress
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.group.membership.heartbeats import Heartbeats
 from flyq.client.group.membership.member import GroupMember
-from flyq.client.group.membership.membership import Accepted, Event, HeartbeatFailed, Joined, Left, Membership
+from flyq.client.group.membership.membership import (
+    Accepted,
+    Event,
+    HeartbeatFailed,
+    Joined,
+    Left,
+    Membership,
+    PauseChanged,
+)
 from flyq.client.queue.driver import Driver
 from flyq.client.queue.shared import Shared
 from flyq.client.settings import ConsumerSettings
@@ -115,6 +123,8 @@ class WorkerSession:
                     emit("group_trouble", f"share group {group!r}: {error.message}", error=type(error).__name__)
                 case Accepted():
                     shared.error = None
+                case PauseChanged(kind, message):
+                    emit(kind, f"share group {group!r}: {message}", group=group)
                 case Left():
                     self._has_left.set()
                     emit("group_left", f"left share group {group!r}", group=group)

@@ -54,6 +54,7 @@ class Checkpoint:
     def __init__(self, group: ClassicGroup, baseline: Baseline, now: float) -> None:
         self.generation = group.generation
         self.members = group.snapshot
+        self._applied_pauses = group.applied_pauses
         self._baseline = baseline
         self.responses, group.responses = group.responses, []
         self.departed, group.departed = group.departed, []
@@ -82,6 +83,7 @@ class Checkpoint:
                 break
             members_to_store.append(member)
         removed = [member_id for member_id in differing_member_ids if member_id not in self.members]
+        previous = state.classic_index
         return SetClassicGroup(
-            leader_epoch, group_id, state.classic_index, generation, removed, members_to_store, time_ms
+            leader_epoch, group_id, previous, generation, removed, members_to_store, time_ms, self._applied_pauses
         )

@@ -30,12 +30,12 @@ from flyq.groups.other_protocol import (
     FOR_OTHER_MEMBERS,
     MAX_WAITING_CLIENTS,
     WAITING_SECONDS,
-    is_consumer,
     waiting_error,
 )
 from flyq.groups.recent import Recent
 from flyq.metadata.commands.group_commands import SetClassicGroup, StoredMember
 from flyq.metadata.controller.group_type import wrong_type_text
+from flyq.metadata.image.consumer_protocol import is_consumer
 from flyq.metadata.image.delta import GroupsDelta
 from flyq.metadata.image.group_configs import MAX_MEMBERS, numeric_config
 from flyq.metadata.image.group_image import GroupState, OffsetsPartition
@@ -128,6 +128,8 @@ class ClassicCoordinator:
             raise InvalidRequest(f"a member's metadata can have at most {MAX_CLASSIC_MEMBER_BYTES} bytes, not {size}")
         if state.share:
             raise InconsistentGroupProtocol(wrong_type_text(request.group, is_share=True))
+        if state.pauses and not is_consumer(request.protocol_type, request.protocols):
+            raise BrokerBusy("the group is paused, and only plain consumers can join it until it is resumed")
         client_id, host = printable(client_id), printable(host)
         if reason := self._reason_to_wait(request, state):
             self._check_not_replaced(request)
@@ -165,7 +167,7 @@ class ClassicCoordinator:
         entry = self._entry_for_request(request, moment)
         self._reserve_unstored_bytes(request.group, sum(len(assignment) for _, assignment in request.assignments))
         entry.due = 0.0
-        entry.group.sync(token, request, moment.now)
+        entry.group.sync(token, request, self._state(request.group), moment.now)
         if entry.group.responses:
             self._store(entry, moment)
 
@@ -191,6 +193,11 @@ class ClassicCoordinator:
         entry.due = 0.0
         entry.group.leave([(member_id, None)], Cause(departures.REMOVED), moment.now)
         return True
+
+    def late_members(self, group_id: bytes) -> tuple[bytes, ...]:
+        """Return the members that the group's rebalance waits for."""
+        entry = self._entries.get(group_id)
+        return () if entry is None else entry.group.late_members()
 
     def replace_instance(self, group_id: bytes, instance: bytes, moment: Moment) -> None:
         """Remove the static member whose instance id a waiting client has, and fence its process (O11)."""
@@ -254,7 +261,10 @@ class ClassicCoordinator:
             if entry is None:
                 if state.classic is not None and len(state.members):
                     self._entry(group_id, moment)
-            elif entry.stored_index != state.classic_index:
+                continue
+            if state.unapplied_pauses:
+                entry.due = 0.0
+            if entry.stored_index != state.classic_index:
                 self._store(entry, moment)
 
     def refused(self, command: SetClassicGroup, error: FlyqError, moment: Moment) -> None:
@@ -281,6 +291,7 @@ class ClassicCoordinator:
         now = moment.now
         self._taken_over.expire(now)
         for entry in [e for e in self._entries.values() if now >= e.due or e.checkpoint is not None]:
+            entry.group.follow_pauses(self._state(entry.group_id), now)
             entry.due = entry.group.tick(moment.now)
             self._store(entry, moment)
             if entry.checkpoint is not None and moment.now - entry.checkpoint.created_at > STORE_TIMEOUT_SECONDS:

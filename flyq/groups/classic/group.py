@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from flyq.groups.members import FAILOVER_GRACE_SECONDS, NEVER, Cause, Token
 from flyq.metadata.commands.group_commands import StoredMember
+from flyq.metadata.image.consumer_protocol import decode_owned, without_partitions
+from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.model.errors import (
     FencedInstance,
@@ -33,6 +36,7 @@ from flyq.model.messages.kafka_group import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from flyq.model.messages.pause import is_paused
 
 INITIAL_DELAY_SECONDS = 0.3
 """The first rebalance waits this long after each join, so that consumers that start together cause one rebalance."""
@@ -81,6 +85,9 @@ class ClassicGroup:
         self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}
         self._protocol_list_counts = Counter(_protocol_names(m.stored) for m in self.members.values())
         """For each list of protocol names, in order of preference, the number of members that sent it."""
+        self.applied_pauses = 0
+        """The group's `unapplied_pauses` when the current assignments were made (O12)."""
+        self._must_confirm_release = False
         self._waiting_count = 0
         self._initial_delay_until = 0.0
         self._phase_deadline = self._rebalance_deadline(now + FAILOVER_GRACE_SECONDS)
@@ -109,8 +116,8 @@ class ClassicGroup:
         self.generation = replace(self.generation, protocol_type=request.protocol_type)
         self._wait_for_generation(token, self._add(new, now), now)
 
-    def sync(self, token: Token, request: SyncGroupRequest, now: float) -> None:
-        """Handle SyncGroup."""
+    def sync(self, token: Token, request: SyncGroupRequest, stored: GroupState, now: float) -> None:
+        """Handle SyncGroup. `stored` is the group in the metadata, which has its pauses."""
         generation, member = self.generation, self._renew(request, now)
         if request.protocol_type not in (None, generation.protocol_type) or request.protocol not in (
             None,
@@ -124,7 +131,7 @@ class ClassicGroup:
         if generation.phase == "stable":
             self._respond(member, SyncGroupResponse(generation, member.stored.assignment), now)
         elif request.member == generation.leader:
-            assignments = dict(request.assignments)
+            assignments = self._withhold_paused(dict(request.assignments), stored)
             self.generation = replace(generation, phase="stable")
             for member_id, other in self.members.items():
                 other.stored = replace(other.stored, assignment=assignments.get(member_id, b""))
@@ -136,6 +143,34 @@ class ClassicGroup:
         self._renew(request, now)
         if self.generation.phase == "joining":
             raise RebalanceInProgress
+
+    def _withhold_paused(self, assignments: dict[bytes, bytes], stored: GroupState) -> dict[bytes, bytes]:
+        """Remove the paused partitions from the leader's assignments (O12)."""
+        self.applied_pauses, self._must_confirm_release = stored.unapplied_pauses, False
+        if not stored.pauses or not stored.has_only_consumers:
+            return assignments
+        is_withheld = partial(is_paused, stored.pauses)
+        # A cooperative member rejoins by itself once it has released, but some eager ones also report what they owned.
+        owned = [decode_owned(metadata) for m in self.members.values() for _, metadata in m.stored.protocols]
+        self._must_confirm_release = bool(stored.unapplied_pauses) and any(
+            is_withheld(topic, number) for each in owned for topic, numbers in each.items() for number in numbers
+        )
+        return {member_id: without_partitions(data, is_withheld) for member_id, data in assignments.items()}
+
+    def follow_pauses(self, stored: GroupState, now: float) -> None:
+        """Rebalance if the pauses have changed since the assignments were made.
+
+        Every member must first have its assignment. One that never saw a partition go could keep its position in it.
+        """
+        if self._must_confirm_release or stored.unapplied_pauses not in (0, self.applied_pauses):
+            if self.generation.phase == "stable" and all(member.synced for member in self.members.values()):
+                self._start_rebalance(now)
+
+    def late_members(self) -> tuple[bytes, ...]:
+        """Return the sorted ids of the members that the current rebalance waits for."""
+        if self.generation.phase == "joining":
+            return tuple(sorted(key for key, member in self.members.items() if member.waiting is None))
+        return tuple(sorted(key for key, member in self.members.items() if not member.synced))
 
     def _renew(self, request: ClassicHeartbeatRequest, now: float) -> Member:
         """Check the sender and its generation, and extend its session."""

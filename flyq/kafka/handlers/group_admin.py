@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Iterable
 from functools import partial
 
-from flyq.groups.classic.consumer_protocol import encode_assignment, encode_subscription
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import (
@@ -25,6 +24,7 @@ from flyq.kafka.services import run_service
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_admin as t
 from flyq.kafka.tables import share_groups as s
+from flyq.metadata.image.consumer_protocol import encode_assignment, encode_subscription
 from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
 from flyq.model.errors import FlyqError, UnknownGroup
 from flyq.model.messages import offset as o

@@ -28,6 +28,7 @@ from flyq.model.limits import (
 from flyq.model.messages.group import Generation, OptionalMemberId, Subscription
 from flyq.model.messages.kafka_group import Int32, Int64, MemberData, Protocols
 from flyq.model.messages.offset import ShareState
+from flyq.model.messages.pause import Reason, Scope
 
 GroupId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
 MemberId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
@@ -191,6 +192,45 @@ class ResetOffsets(msgspec.Struct, frozen=True, tag="reset-offsets", forbid_unkn
     time_ms: TimeMs
     share: list[ShareState | None] | None = None
     """If set, the group must be or become a share group, and this has the state for each of `offsets` (Q12)."""
+    pause: RaftIndex = 0
+    """If set, the group may have members, but must have released this pause. The command also ends it (O13)."""
+
+
+class PauseGroup(msgspec.Struct, frozen=True, tag="pause-group", forbid_unknown_fields=True, omit_defaults=True):
+    """O12: add a `Pause`, whose index is that of this command. Needs feature level 14."""
+
+    group: GroupId
+    time_ms: TimeMs
+    user: str = ""
+    reason: Reason = ""
+    topics: Scope = {}
+    until_ms: TimeMs = 0
+    for_reset: bool = False
+    fence_ms: TimeMs = 0
+
+
+class ResumeGroup(msgspec.Struct, frozen=True, tag="resume-group", forbid_unknown_fields=True, omit_defaults=True):
+    """O12: resume `topics`, or everything if that is empty, in all pauses but those of resets. Needs level 14."""
+
+    group: GroupId
+    time_ms: TimeMs
+    topics: Scope = {}
+
+
+class EndPause(msgspec.Struct, frozen=True, tag="end-pause", forbid_unknown_fields=True):
+    """O12: remove the pause with this index, after its deadline or a failed reset. Needs feature level 14."""
+
+    group: GroupId
+    pause: RaftIndex
+    time_ms: TimeMs
+
+
+class NameLateMembers(msgspec.Struct, frozen=True, tag="name-late-members", forbid_unknown_fields=True):
+    """O12: replace `Pause.late`. Needs feature level 14."""
+
+    group: GroupId
+    pause: RaftIndex
+    members: Annotated[tuple[MemberId, ...], Meta(max_length=MAX_GROUP_MEMBERS)]
 
 
 class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_unknown_fields=True, omit_defaults=True):
@@ -223,7 +263,9 @@ class StoredMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     assignment: MemberData = b""
 
 
-class SetClassicGroup(msgspec.Struct, frozen=True, tag="set-classic-group", forbid_unknown_fields=True):
+class SetClassicGroup(
+    msgspec.Struct, frozen=True, tag="set-classic-group", forbid_unknown_fields=True, omit_defaults=True
+):
     """O6: remove, add and replace members of a classic group.
 
     It applies only if `previous` is the Raft index of the group's last `SetClassicGroup`, or 0 if there is none.
@@ -236,6 +278,8 @@ class SetClassicGroup(msgspec.Struct, frozen=True, tag="set-classic-group", forb
     removed: Annotated[list[MemberId], Meta(max_length=MAX_GROUP_MEMBERS)]
     members: Annotated[list[StoredMember], Meta(max_length=MAX_GROUP_MEMBERS)]
     time_ms: TimeMs
+    applied_pauses: RaftIndex = 0
+    """The group's `unapplied_pauses` when the assignments were made (O12)."""
 
 
 class KafkaOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -345,6 +389,10 @@ GroupCommand: TypeAlias = (
     | DeleteGroup
     | CommitOffsets
     | ResetOffsets
+    | PauseGroup
+    | ResumeGroup
+    | EndPause
+    | NameLateMembers
     | ExpireOffsets
     | SetClassicGroup
     | CommitKafkaOffsets

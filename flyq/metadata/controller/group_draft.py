@@ -19,12 +19,14 @@ from flyq.metadata.image.group_image import (
     entry_cost,
     group_cost,
     member_cost,
+    pauses_cost,
 )
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import GroupsChanged, WrittenOffset
 from flyq.model.errors import GroupFull
 from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 from flyq.model.limits import MAX_OFFSETS_PARTITION_BYTES
+from flyq.model.messages.pause import Pause
 
 
 class PartitionDraft:
@@ -158,6 +160,8 @@ class GroupDraft:
         self.classic_index = base.classic_index
         """The Raft index of the last `SetClassicGroup` command."""
         self.share = base.share
+        self.pauses = base.pauses
+        self.unapplied_pauses = base.unapplied_pauses
         self._emptied_ms = base.emptied_ms
         self._changed_ms = 1
         """The time of this change, which `after` stores as the `emptied_ms` of an unused group. It is at least 1,
@@ -183,8 +187,22 @@ class GroupDraft:
         return any(changed or key != ASSIGNOR for key in self.configs)
 
     def remove_if_unused(self) -> None:
-        """Remove the group with this command, unless it has members or offsets, or remembers a deleted topic."""
+        """Remove the group with this command, unless it has members, offsets or pauses, or remembers a deleted topic."""
         self._remove_if_unused = True
+
+    def set_pauses(self, pauses: tuple[Pause, ...], time_ms: int) -> None:
+        """Change which partitions are paused. Raises `GroupFull` if there is no room for another pause."""
+        if len(pauses) > len(self.pauses):
+            self._partition.check_capacity(pauses_cost(pauses) - pauses_cost(self.pauses))
+        self.store_pauses(pauses)
+        self.unapplied_pauses = self._partition.index
+        if not self.member_count:  # the time of a pause does not count towards the offsets' retention
+            self._emptied_ms = max(self._emptied_ms, time_ms, 1)
+
+    def store_pauses(self, pauses: tuple[Pause, ...]) -> None:
+        """Replace the pauses, without asking a classic group to rebalance."""
+        self._partition.size_delta += pauses_cost(pauses) - pauses_cost(self.pauses)
+        self.pauses = pauses
 
     # -- members --------------------------------------------------------------------------------------------
 
@@ -299,13 +317,14 @@ class GroupDraft:
     def after(self, *, keep_unused: bool) -> GroupState | None:
         """Return the group's new state: `before` itself if nothing changed, or None if the group is removed (O4).
 
-        A group is unused if it has no members or offsets and remembers no deleted topic. A change that leaves the group
-        unused removes it, unless `keep_unused` is set and `remove_if_unused` was not called.
+        A group is unused if it has no members, offsets or pauses and remembers no deleted topic. A change that leaves
+        the group unused removes it, unless `keep_unused` is set and `remove_if_unused` was not called.
         """
         base = self._base
         if self._remove_if_unused and base.is_unused:
             return None
         unchanged = self.configs is base.configs and self._deleted_topics is base.deleted_topics
+        unchanged = unchanged and self.pauses is base.pauses
         if unchanged and self.classic_index == base.classic_index and not self._members and not self._offsets:
             return self.before
         after = GroupState(
@@ -319,6 +338,8 @@ class GroupDraft:
             self.classic,
             self.classic_index,
             self.share,
+            self.pauses,
+            self.unapplied_pauses if self.classic is not None and self.member_count else 0,
         )
         if not after.is_unused:
             return after

@@ -18,6 +18,7 @@ from flyq.metadata.controller.group_type import check_share_level, make_share_gr
 from flyq.metadata.image.group_configs import ASSIGNOR, MAX_MEMBERS, checked_group_configs, numeric_config
 from flyq.metadata.image.group_image import GroupsImage, KafkaMember, MemberState, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.paused_partitions import is_key_paused
 from flyq.metadata.image.share_configs import SHARE_DEFAULTS
 from flyq.model.errors import (
     GroupFull,
@@ -87,7 +88,8 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
     if existing is not None:
         return (), Reply({"epoch": existing.epoch})
     is_first_member = group.member_count == 0
-    assigned = _inherit_assignment(group, command.instance, index)
+    inherited = _inherit_assignment(group, command.instance, index)
+    assigned = {key: epoch for key, epoch in inherited.items() if not is_key_paused(image, group.pauses, key)}
     max_members = numeric_config(group.configs, MAX_MEMBERS)
     if group.member_count >= max_members:
         raise GroupFull(f"the group is full: at most {max_members} members are allowed")
@@ -137,7 +139,7 @@ def _shared_topics(group: GroupDraft, topics: tuple[str, ...]) -> tuple[str, ...
 def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision:
     """Replace a member's assignment, which gives it a new epoch.
 
-    Assigning another member's partition fails. Moving a partition takes two commands: revoke, then assign.
+    Assigning a paused partition or another member's fails. Moving a partition takes two commands: revoke, then assign.
     """
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
@@ -154,6 +156,8 @@ def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision
         owner = group.owner(key)
         if owner is not None and owner != command.member:
             raise MetadataConflict(f"partition {key[0]}/{key[1]} is still assigned to member {owner.hex()}")
+        if owner is None and is_key_paused(image, group.pauses, key):
+            raise MetadataConflict(f"partition {key[0]}/{key[1]} is paused")
         if key in assigned:
             raise InvalidRequest(f"partition {key[0]}/{key[1]} is listed twice")
         assigned[key] = member.assigned.get(key, index)

@@ -28,6 +28,7 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.controller.group_membership import coordinator_draft, groups_of
+from flyq.metadata.controller.group_pauses import check_released, without_pause
 from flyq.metadata.controller.group_type import complete_state, current_epoch, make_share_group
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
@@ -47,7 +48,7 @@ from flyq.model.errors import (
     WrongGroupType,
 )
 from flyq.model.feature_levels import DATA_LOSS_LEVEL, START_OFFSETS_LEVEL, WAITING_CONSUMERS_LEVEL
-from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
+from flyq.model.ids import MOVED_MEMBER, REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 from flyq.model.messages.offset import ShareState
 from flyq.model.names import group_text
@@ -180,12 +181,17 @@ def _check_compare_and_set(group: GroupDraft, previous: int, current_index: int)
 
 
 def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> Decision:
-    """Set or delete offsets atomically, if the group is empty or waits for a failover.
+    """Set or delete offsets atomically, if the group is empty, has released the partitions, or waits for a failover.
 
-    No commit in flight can overwrite the reset: former members are rejected, and non-members use compare-and-set.
+    No commit in flight can overwrite the reset: former owners are rejected, and non-members use compare-and-set.
     """
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
-    if all(_members_wait(image, reset.topic_id) for reset in command.offsets):
+    if command.pause:
+        check_released(image, draft.stored(command.group), command)
+        _check_no_pending_offsets(image, command.group)
+        group = draft.group(command.group)
+        group.set_pauses(without_pause(group.pauses, command.pause), command.time_ms)
+    elif all(_members_wait(image, reset.topic_id) for reset in command.offsets):
         group = draft.group(command.group)
         _check_no_pending_offsets(image, command.group)
     else:
@@ -195,7 +201,7 @@ def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> De
             raise InvalidRequest("a share group's reset needs one state, or null, for each offset")
         make_share_group(image, draft, group)
     for position, reset in enumerate(command.offsets):
-        _reset(image, draft, group, reset, command.time_ms, command.share[position] if command.share else None)
+        _reset(image, draft, group, command, reset, command.share[position] if command.share else None)
     return draft.record(image), Reply({"offsets": len(command.offsets), "index": index})
 
 
@@ -209,11 +215,11 @@ def _reset(
     image: MetadataImage,
     draft: PartitionDraft,
     group: GroupDraft,
+    command: ResetOffsets,
     reset: OffsetReset,
-    time_ms: int,
     share: ShareState | None,
 ) -> None:
-    key = (reset.topic_id, reset.partition)
+    key, time_ms = (reset.topic_id, reset.partition), command.time_ms
     current = group.entry(key)
     current_index = current.index if current is not None else 0
     if reset.expected is not None and reset.expected != current_index:
@@ -230,9 +236,10 @@ def _reset(
         raise error_type(f"partition {key[0]}/{key[1]} does not exist")
     share = share and complete_state(image, share, current)
     epoch = current_epoch(image, key) if group.share else reset.leader_epoch
+    member = MOVED_MEMBER if command.pause else b""
     group.write(
         key,
-        OffsetEntry(reset.offset, epoch, reset.metadata, time_ms, b"", 0, draft.index, draft.next_offset, share),
+        OffsetEntry(reset.offset, epoch, reset.metadata, time_ms, member, 0, draft.index, draft.next_offset, share),
     )
 
 
@@ -294,6 +301,7 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
     if group.before is None:
         raise UnknownGroup(f"group {group_text(command.group):.300} does not exist")
     group.remove_if_unused()
+    group.store_pauses(())
     for name in group.before.deleted_topics:
         group.set_deleted_topic(name, None)
     keys = group.committed_partitions()
@@ -307,7 +315,7 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
 
     Each offset is checked again, because a commit or a join may have happened since the coordinator listed it. An
     offset's age counts from its commit or from when its group became empty, whichever is later. A group does not
-    expire while an open transaction has offsets to commit for it (T6).
+    expire while it is paused (O12), or while an open transaction has offsets to commit for it (T6).
     """
     groups = groups_of(image)
     if command.partition >= len(groups.partitions):
@@ -322,7 +330,8 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
             continue
         group, key = draft.group(group_id), (topic_partition[0], topic_partition[1])
         entry = group.entry(key)
-        if entry is None or group.member_count or max(entry.time_ms, group.emptied_ms) >= command.before_ms:
+        is_in_use = group.member_count or group.pauses
+        if entry is None or is_in_use or max(entry.time_ms, group.emptied_ms) >= command.before_ms:
             continue
         group.delete_offset(key, command.time_ms)
         group.remove_if_unused()

@@ -20,6 +20,7 @@ from flyq.metadata.controller.group_offsets import apply_commits, check_partitio
 from flyq.metadata.controller.group_type import wrong_type_text
 from flyq.metadata.image.group_image import NO_GROUP, ClassicMember, GroupState, MemberState, OffsetEntry, PartitionKey
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.paused_partitions import is_owner
 from flyq.model.errors import (
     OK_CODE,
     FencedInstance,
@@ -34,7 +35,7 @@ from flyq.model.errors import (
     UnknownMember,
     WrongGroupType,
 )
-from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET, KAFKA_MEMBER, KAFKA_MEMBERS
+from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET, KAFKA_MEMBER, KAFKA_MEMBERS, MOVED_MEMBER
 from flyq.model.messages.group import OTHER_PROTOCOL, Generation
 
 
@@ -77,6 +78,8 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
             )
         )
     group.classic, group.classic_index = command.generation, index
+    if command.applied_pauses == group.unapplied_pauses:
+        group.unapplied_pauses = 0
     return draft.record(image), Reply()
 
 
@@ -103,6 +106,8 @@ def _commit(
     current = draft.entry(commit.group, group, key)
     if current is not None and _is_superseded(seq, current):
         return OK_CODE, current.index
+    if current is not None and current.member == MOVED_MEMBER and _undoes_reset(image, group, commit.member, key):
+        return RebalanceInProgress.code, 0
     try:
         return OK_CODE, store_kafka_offset(draft, commit.group, current, requested, commit.time_ms, seq, draft.index)
     except GroupFull:
@@ -150,6 +155,11 @@ def store_kafka_offset(
     return index
 
 
+def _undoes_reset(image: MetadataImage, group: GroupState, member: bytes, key: PartitionKey) -> bool:
+    """O13: Kafka lets a member commit any partition, and an application may commit its last record after a release."""
+    return len(group.members) > 0 and not is_owner(image, group, member, key)
+
+
 def _is_superseded(seq: int, current: OffsetEntry) -> bool:
     if current.seq < seq or current.member not in KAFKA_MEMBERS:
         return False
@@ -160,7 +170,7 @@ def _check_coordinator(draft: PartitionDraft, commit: KafkaCommit) -> int:
     return OK_CODE if commit.leader_epoch == draft.leader_epoch else NotCoordinator.code
 
 
-def check_transaction_member(group: GroupState, operation: AddOffsets, key: PartitionKey) -> int:
+def check_transaction_member(image: MetadataImage, group: GroupState, operation: AddOffsets, key: PartitionKey) -> int:
     """Return the error code that rejects an offset in a transaction, or `OK_CODE` (T6).
 
     As in Kafka, the producer need not name a member, and it may add offsets during a rebalance. A stale member epoch is
@@ -168,6 +178,9 @@ def check_transaction_member(group: GroupState, operation: AddOffsets, key: Part
     """
     if group.share:
         return WrongGroupType.code
+    current = group.offsets.get(key)
+    if current is not None and current.member == MOVED_MEMBER and _undoes_reset(image, group, operation.member, key):
+        return IllegalGeneration.code
     if operation.generation < 0 and not operation.member and operation.instance is None:
         owner = group.members.get(group.owners.get(key, b""))
         return UnknownMember.code if owner is not None and owner.kafka is None else OK_CODE

@@ -36,7 +36,7 @@ def add_offsets(
     offsets, codes, reserved = dict(state.offsets), [], 0
     for requested in operation.offsets:
         key = (requested.topic_id, requested.partition)
-        code = check_partition_exists(draft.image, key) or check_transaction_member(stored, operation, key)
+        code = check_partition_exists(draft.image, key) or check_transaction_member(draft.image, stored, operation, key)
         if code == OK_CODE:
             needed = _extra_bytes(group, key, requested.metadata)
             earlier = offsets.get((operation.group, *key))

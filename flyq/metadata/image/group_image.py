@@ -5,7 +5,7 @@ Each group belongs to a `__consumer_offsets` partition, whose coordinator and lo
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 from types import MappingProxyType
 from typing import TypeAlias
@@ -14,10 +14,12 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
+from flyq.metadata.image.consumer_protocol import is_consumer
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
 from flyq.model.messages.group import MAX_KAFKA_MEMBER_EPOCH, Generation, Subscription, kafka_member_epoch
 from flyq.model.messages.offset import ShareState
+from flyq.model.messages.pause import Pause
 
 OFFSETS_TOPIC = "__consumer_offsets"
 
@@ -137,14 +139,29 @@ class GroupState(msgspec.Struct, frozen=True, dict=True):
     """The Raft index of the last `SetClassicGroup` command that changed this group, or 0 if there was none."""
     share: bool = False
     """Whether this is a share group (Q12)."""
+    pauses: tuple[Pause, ...] = ()
+    """The operators' pauses, oldest first (O12)."""
+    unapplied_pauses: int = 0
+    """The Raft index at which `pauses` changed, until a classic group has rebalanced for that change. Otherwise 0."""
+
+    @property
+    def has_only_consumers(self) -> bool:
+        """Whether the group's members, if any, are plain consumers.
+
+        One classic member stands for all, because they have the same protocol type and a protocol in common.
+        """
+        member = next(iter(self.members.values()), None)
+        if member is None or member.classic is None or self.classic is None:
+            return not self.share
+        return is_consumer(self.classic.protocol_type, member.classic.protocols)
 
     @property
     def is_unused(self) -> bool:
-        """Whether the group has no members, offsets or deleted topics.
+        """Whether the group has no members, offsets, deleted topics or pauses.
 
         For such a group, `emptied_ms` is the time of the group's last change.
         """
-        return not (len(self.offsets) or len(self.members) or len(self.deleted_topics))
+        return not (len(self.offsets) or len(self.members) or len(self.deleted_topics) or self.pauses)
 
     @cached_property
     def last_active_ms(self) -> int:
@@ -242,8 +259,18 @@ def member_cost(member: MemberState) -> int:
     return cost
 
 
+def pauses_cost(pauses: Iterable[Pause]) -> int:
+    """Estimate the memory use of pauses in bytes."""
+    cost = 0
+    for pause in pauses:
+        scopes = (*pause.topics.items(), *pause.resumed.items())
+        cost += 500 + len(pause.user) + len(pause.reason) + sum(80 + len(member) for member in pause.late)
+        cost += sum(150 + len(topic) + 40 * len(numbers) for topic, numbers in scopes)
+    return cost
+
+
 def group_cost(group_id: bytes, group: GroupState) -> int:
-    """Estimate the memory use of a group in bytes, without its members, offsets and deleted topics."""
+    """Estimate the memory use of a group in bytes, without its members, offsets, deleted topics and pauses."""
     return 800 + 2 * len(group_id) + sum(120 + len(key) + len(value) for key, value in group.configs.items())
 
 
@@ -251,4 +278,5 @@ def total_group_cost(group_id: bytes, group: GroupState) -> int:
     """Estimate the total memory use of a group in bytes."""
     members = sum(member_cost(member) for member in group.members.values())
     offsets = sum(entry_cost(entry) for entry in group.offsets.values())
-    return group_cost(group_id, group) + members + offsets + DELETED_TOPIC_COST * len(group.deleted_topics)
+    deleted_topics = DELETED_TOPIC_COST * len(group.deleted_topics)
+    return group_cost(group_id, group) + members + offsets + deleted_topics + pauses_cost(group.pauses)

@@ -28,7 +28,10 @@ classic    = [[[protocol, metadata] ...], assignment]
 
 From feature level 9, a share group has [deleted ...], null and 0, and then a `ShareState` map or null for each entry.
 
-A group must have a member, an entry or a deleted topic. From feature level 6, a nonzero `emptied_ms` is also enough.
+From feature level 14, a group with pauses or `unapplied_pauses` has all these fields, and then [`Pause` map ...] and
+that Raft index.
+
+A group must have a member, an entry, a deleted topic or a pause. From level 6, a nonzero `emptied_ms` is also enough.
 """
 
 from __future__ import annotations
@@ -61,6 +64,7 @@ from flyq.model.cbor import Encoded, Layout, LazyArray, encode, spliced_array
 from flyq.model.errors import CorruptState
 from flyq.model.messages.group import Generation
 from flyq.model.messages.offset import ShareState
+from flyq.model.messages.pause import Pause
 
 
 class MemberRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -95,6 +99,8 @@ class GroupRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     classic: Generation | None = None
     classic_index: int = 0
     share: list[ShareState | None] | None = None
+    pauses: tuple[Pause, ...] = ()
+    unapplied_pauses: int = 0
 
 
 class _TombstoneRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -180,8 +186,11 @@ def _offset_fields(group: GroupState) -> list[EntryRow]:
 
 def _fields_after_offsets(group: GroupState) -> list[Any]:
     deleted = [(name, *topic) for name, topic in sorted(group.deleted_topics.items())]
+    states = [entry.share for _, entry in sorted(group.offsets.items(), key=_by_key)] if group.share else None
+    if group.pauses or group.unapplied_pauses:
+        rest = [group.classic, group.classic_index, states, group.pauses, group.unapplied_pauses]
+        return [deleted, *_to_builtins(rest)]
     if group.share:
-        states = [entry.share for _, entry in sorted(group.offsets.items(), key=_by_key)]
         return [deleted, None, 0, _to_builtins(states)]
     if group.classic is not None:
         return [deleted, _to_builtins(group.classic), group.classic_index]
@@ -273,7 +282,7 @@ def _group(row: GroupRow) -> GroupState:
         for entry in row.offsets
     }
     deleted = {name: (topic_id, time_ms) for name, topic_id, time_ms in row.deleted_topics}
-    exists = members or offsets or deleted or row.emptied_ms
+    exists = members or offsets or deleted or row.pauses or row.emptied_ms
     if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not exists:
         raise CorruptState("the metadata snapshot lists a member or an offset twice, or has an empty group")
     if row.share is not None:
@@ -292,4 +301,6 @@ def _group(row: GroupRow) -> GroupState:
         row.classic,
         row.classic_index,
         row.share is not None,
+        row.pauses,
+        row.unapplied_pauses,
     )

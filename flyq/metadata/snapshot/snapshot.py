@@ -14,7 +14,8 @@ Version 7 always has `roster` and `settings`, and ends with `transactions` (see 
 Version 8 adds `last_backup_ms` after that, and version 9 the `history` of transactions and any `managed` keys.
 Version 10 has the same fields, but its share groups can have pages, which older releases would drop.
 In version 11, `security` can list deleted users. In version 13, a broker can have `demoted` and `slow`, and
-`managed` is followed by `remote` (see `remote_snapshot`) once a remote store is recorded.
+`managed` is followed by `remote` (see `remote_snapshot`) once a remote store is recorded. In version 14, a group can
+have pauses.
 
 `index` is the Raft index of the last change. A broker's `level` is the highest feature level that it supports. In a
 partition, `elr` lists the eligible leader replicas, and the last two fields hold the reassignment in progress and the
@@ -73,7 +74,7 @@ from flyq.model.feature_levels import (
 from flyq.model.security import NO_SECURITY
 from flyq.model.slow_broker import Cause
 
-VERSION = 13
+VERSION = 14
 _VERSION_WITH_HISTORY = 9
 _VERSION_WITH_BACKUP = 8
 _VERSION_WITH_TRANSACTIONS = 7
@@ -82,7 +83,7 @@ _VERSION_WITH_ROSTER = 5
 _VERSION_WITH_SECURITY = 4
 _VERSION_WITHOUT_SECURITY = 3
 _VERSION_WITHOUT_GROUPS = 2
-_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 13)
+_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 13, 14)
 
 
 class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):

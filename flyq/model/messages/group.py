@@ -117,6 +117,7 @@ class GroupHeartbeatResponse(Result):
 
     On success, `epoch` and `assigned` are the member's current epoch and partitions. `session_ms` is the session
     timeout, measured from when the request was sent. The next heartbeat is due after `heartbeat_ms`.
+    `pauses` describes each of the group's pauses for a log.
     """
 
     seq: Id = 0
@@ -126,3 +127,4 @@ class GroupHeartbeatResponse(Result):
     session_ms: Millis = 0
     heartbeat_ms: Millis = 0
     progress: int = 0
+    pauses: list[str] = field(default_factory=list)

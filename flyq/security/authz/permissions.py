@@ -16,6 +16,7 @@ from flyq.model.messages import transaction as t
 from flyq.model.messages.kafka_admin import ConfigResource, ResourceConfigs
 from flyq.model.messages.kafka_cluster import ReplicaProducers
 from flyq.model.messages.kafka_group import NamedOffset
+from flyq.model.messages.pause import PauseGroupRequest, ResumeGroupRequest
 from flyq.model.messages.share import PartitionJobs, ShareAcknowledgeResult
 from flyq.model.security import CLUSTER, Operation, ResourceKind, resource_name
 
@@ -192,6 +193,11 @@ def _reset_offsets_needs(message: o.ResetOffsetsRequest) -> Iterable[Need]:
     return [(Operation.ALTER, ResourceKind.GROUP, resource_name(message.group)), *topics]
 
 
+def _pause_group_needs(message: PauseGroupRequest | ResumeGroupRequest) -> Iterable[Need]:
+    topics = [(Operation.READ, ResourceKind.TOPIC, name) for name in message.topics]
+    return [(Operation.ALTER, ResourceKind.GROUP, resource_name(message.group)), *topics]
+
+
 def _alter_group_needs(message: o.AlterGroupRequest) -> Iterable[Need]:
     """Brokers write dead letters regardless of topic ACLs, so redirecting them needs Kafka's permission."""
     name = resource_name(message.group)
@@ -252,6 +258,7 @@ SHARE_ACKNOWLEDGE = per_partition(Operation.READ, ShareAcknowledgeResult)._repla
 DESCRIBE_JOBS = per_partition(Operation.DESCRIBE, PartitionJobs)._replace(whole=on_group(Operation.DESCRIBE).whole)
 ALTER_GROUP = Permission(_alter_group_needs)
 RESET_OFFSETS = Permission(_reset_offsets_needs)
+PAUSE_GROUP = Permission(_pause_group_needs)
 DESCRIBE_RESOURCE_CONFIGS = Permission(
     each=PerItem("resources", "resources", _describe_configs_needs, lambda item, fields: ResourceConfigs(**fields))
 )

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 import flyq
 from flyq.app.broker import Broker
-from flyq.groups.classic.consumer_protocol import encode_assignment
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import group_admin as a
 from flyq.kafka.tables import group_offsets as o
 from flyq.kafka.tables import groups as g
+from flyq.metadata.image.consumer_protocol import encode_assignment
 from flyq.model.errors import GroupHasMembers, InvalidConfig, InvalidSessionTimeout
 from tests.support.clusters.cluster import TIMEOUT
 from tests.support.kafka.admin_requests import JOIN

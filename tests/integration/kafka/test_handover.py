@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 import flyq
 from flyq.app.broker import Broker
-from flyq.groups.classic.consumer_protocol import encode_assignment, encode_subscription
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import group_offsets as o
 from flyq.kafka.tables import groups as g
+from flyq.metadata.image.consumer_protocol import encode_assignment, encode_subscription
 from flyq.model.errors import InvalidRequest
 from flyq.model.messages.broker import DescribeBrokerRequest
 from flyq.protocol import apis

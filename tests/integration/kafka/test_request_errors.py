@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 import flyq
-from flyq.groups.classic.consumer_protocol import encode_subscription
 from flyq.kafka.config_names import BROKER, GROUP, TOPIC
 from flyq.kafka.errors import Code
 from flyq.kafka.tables import acls, configs, group_offsets, groups, quotas, reassignments, share_groups, topics, users
 from flyq.kafka.tables.produce import InitProducerIdRequest
+from flyq.metadata.image.consumer_protocol import encode_subscription
 from flyq.model import errors as e
 from flyq.model.ids import START_MEMBER
 from flyq.model.messages import backup, cluster, core, managed, offset, security

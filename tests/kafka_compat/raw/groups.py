@@ -6,10 +6,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flyq.groups.classic.consumer_protocol import encode_assignment, encode_subscription
 from flyq.kafka.tables import group_admin as a
 from flyq.kafka.tables import group_offsets as o
 from flyq.kafka.tables import groups as g
+from flyq.metadata.image.consumer_protocol import encode_assignment, encode_subscription
 from tests.kafka_compat.raw.probe import Probe, main
 
 EPOCHS = ("member_epoch", "group_epoch", "assignment_epoch")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.groups.classic.consumer_protocol import encode_subscription
 from flyq.kafka.tables import configs as c
 from flyq.kafka.tables import groups as g
 from flyq.kafka.tables import quorum as q
+from flyq.metadata.image.consumer_protocol import encode_subscription
 from tests.support.kafka.listener import RawClient
 
 JOIN = g.JoinGroupRequest(

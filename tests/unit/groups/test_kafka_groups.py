@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flyq.groups.classic import consumer_protocol
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.members import Moment, Propose
 from flyq.metadata.commands import group_commands as g
 from flyq.metadata.commands.commands import AddPartitions, DeleteTopic, encode_command
 from flyq.metadata.controller import group_draft
+from flyq.metadata.image import consumer_protocol
 from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.group_image import KafkaMember, MemberState
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image

@@ -13,12 +13,16 @@ from flyq.broker.services.policies.previous_values import previous_values
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAuthorized, error_from_code
 from flyq.model.messages.core import TopicAlteration
+from flyq.model.messages.offset import ResetOffsetsRequest
+from flyq.model.messages.pause import PauseGroupRequest, ResumeGroupRequest
 from flyq.model.messages.registry import LATEST, AlterSchemasRequest
 from flyq.model.messages.security import AlterAclsRequest
 from flyq.model.names import group_text
 from flyq.model.reports.limits import abbreviate
+from flyq.model.reports.pauses import scope_names
 from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, ServiceResult
 from flyq.model.security import ANONYMOUS, Acl
+from flyq.model.units import short_seconds
 from flyq.security.audit.log import CHANGE, DENIED, Event
 
 INTERRUPTED = "interrupted; it may have taken effect"
@@ -56,6 +60,8 @@ EVICTED_MEMBERS = AuditPolicy(
         *(group_text(name or member) for member, name in message.members),
     ]
 )
+RESET = AuditPolicy(lambda message, image: _reset(message, image))
+PAUSE = AuditPolicy(lambda message, image: _pause(message))
 GROUPS = AuditPolicy(lambda message, image: map(group_text, message.groups))
 TRANSACTION = AuditPolicy(lambda message, image: [group_text(message.transactional_id)])
 CONFIGS = AuditPolicy(lambda message, image: _settings(message.set_configs, message.remove_configs))
@@ -220,6 +226,20 @@ def _new_offsets(message: Any) -> list[str]:
 
 def _settings(changed: Mapping[str, object], removed: Sequence[str]) -> list[str]:
     return [f"{key}={value}" for key, value in changed.items()] + [f"{key} removed" for key in removed]
+
+
+def _reset(message: ResetOffsetsRequest, image: MetadataImage) -> list[str]:
+    offsets = [f"{_partition(p, image)} to {'no offset' if p.offset is None else p.offset}" for p in message.partitions]
+    notes = ["with fencing"] if message.fence else []
+    notes += [f"reason: {message.reason}"] if message.reason else []
+    return [group_text(message.group), *notes, *offsets]
+
+
+def _pause(message: PauseGroupRequest | ResumeGroupRequest) -> list[str]:
+    duration_ms = message.duration_ms if isinstance(message, PauseGroupRequest) else 0
+    notes = [f"for {short_seconds(duration_ms / 1000)}"] if duration_ms else []
+    notes += [f"reason: {message.reason}"] if message.reason else []
+    return [group_text(message.group), *notes, *scope_names(message.topics)]
 
 
 def _acl_changes(message: AlterAclsRequest) -> list[str]:

@@ -5,16 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from msgspec.structs import replace
+
 from flyq.cli.admin.groups.offset_files import FileOffset
 from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, Move, ResetKind, ResetTarget, plan
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit_json, emit_table, note, note_count
-from flyq.cli.common.results import Results, catch_error
+from flyq.cli.common.results import Results
 from flyq.cli.state.groups import group_error
 from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.inputs.typed_names import id_text
-from flyq.model.messages.offset import ResetPartition
+from flyq.model.messages.offset import ResetOffsetsRequest, ResetPartition
 
 if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient
@@ -30,6 +32,15 @@ class GroupPlan(NamedTuple):
     group: bytes
     moves: Sequence[Move] = ()
     error: FlyqError | None = None
+    members: int = 0
+
+
+class LiveReset(NamedTuple):
+    """The options of a reset that may pause a running group."""
+
+    reason: str
+    fence: bool
+    wait_ms: int
 
 
 class Topics(NamedTuple):
@@ -119,7 +130,7 @@ async def plan_reset(
             )
         except FlyqError as failure:
             moves, error = [], failure
-        plans.append(GroupPlan(group, moves, error))
+        plans.append(GroupPlan(group, moves, error, len(infos[group].members)))
     return plans
 
 
@@ -144,19 +155,24 @@ async def plan_from_file(
         moves = plan(
             reset_target, {tp: bounds[tp] for tp in file_offsets}, committed_offsets(infos[group], topics), file_offsets
         )
-        plans.append(GroupPlan(group, moves))
+        plans.append(GroupPlan(group, moves, members=len(infos[group].members)))
     order = list(wanted)
     return sorted(plans, key=lambda group_plan: order.index(group_plan.group))
 
 
 def _blocking_error(info: GroupInfo, *, allow_missing: bool) -> FlyqError | None:
     """Return the error that prevents a reset, if any. With `allow_missing`, an unknown group is not an error."""
-    if info.members:
-        members = note_count(len(info.members), "member")
-        them = "them" if members.endswith("s") else "it"
-        return GroupHasMembers(f"the group has {members}; stop {them} or use remove-members, then retry")
     error = group_error(info)
     return None if allow_missing and isinstance(error, UnknownGroup) else error
+
+
+def refuse_if_running(group_plan: GroupPlan) -> GroupPlan:
+    """Make the plan fail if its group has members. An import covers many groups, and must not move one by mistake."""
+    if not group_plan.members:
+        return group_plan
+    members = note_count(group_plan.members, "member")
+    message = f"the group has {members}; stop it first, or use reset-offsets --from-file, which pauses it"
+    return GroupPlan(group_plan.group, error=GroupHasMembers(message))
 
 
 def _missing_partition_error(offsets: Sequence[FileOffset], topics: Topics) -> FlyqError | None:
@@ -173,9 +189,15 @@ def _missing_partition_error(offsets: Sequence[FileOffset], topics: Topics) -> F
 
 
 async def apply_plans(
-    client: AdminClient, plans: Sequence[GroupPlan], topics: Topics, *, dry_run: bool, yes: bool
+    client: AdminClient,
+    plans: Sequence[GroupPlan],
+    topics: Topics,
+    live: LiveReset | None = None,
+    *,
+    dry_run: bool,
+    yes: bool,
 ) -> Results:
-    """Confirm and apply the plans. A group's reset fails if its offsets have changed since planning."""
+    """Confirm and apply the plans. A stopped group's reset fails if its offsets have changed since planning."""
     valid = [group_plan for group_plan in plans if group_plan.error is None]
     for group_plan in valid:
         if group_plan.group != group_plan.group.strip():
@@ -185,31 +207,56 @@ async def apply_plans(
         _print_preview(valid)
         moves = sum(len(group_plan.moves) for group_plan in valid)
         confirm(f"Set {note_count(moves, 'committed offset')} of {note_count(len(valid), 'group')}?", yes=False)
-    results, timeout_ms = Results(), client.settings.request_timeout_ms
+    results = Results()
     for group_plan in plans:
-        error = group_plan.error
-        if error is None:
-            resets = [
-                ResetPartition(
-                    topics.ids[move.tp.topic],
-                    move.tp.partition,
-                    move.after,
-                    metadata=move.metadata,
-                    # The reset fails unless the offset's latest commit still has the Raft index seen during planning.
-                    expected=move.commit_index,
-                )
-                for move in group_plan.moves
-            ]
-            request = client.admin._groups.reset_offsets(
-                group_plan.group, resets, timeout_ms=timeout_ms, dry_run=dry_run
-            )
-            error = await catch_error(request)
-        _add_results(results, group_plan, error, dry_run=dry_run)
+        try:
+            applied = group_plan if group_plan.error else await _apply(client, group_plan, topics, live, dry_run)
+        except FlyqError as error:
+            applied = GroupPlan(group_plan.group, error=_with_advice(error, live))
+        _add_results(results, applied, dry_run=dry_run)
     return results
 
 
-def _add_results(results: Results, group_plan: GroupPlan, error: FlyqError | None, *, dry_run: bool) -> None:
-    name = id_text(group_plan.group)
+async def _apply(
+    client: AdminClient, group_plan: GroupPlan, topics: Topics, live: LiveReset | None, dry_run: bool
+) -> GroupPlan:
+    """Send the reset, and return the moves as they were made."""
+    is_running = group_plan.members > 0
+    resets = [
+        ResetPartition(
+            topics.ids[move.tp.topic],
+            move.tp.partition,
+            move.after,
+            metadata=move.metadata,
+            # A stopped group's reset fails unless the latest commit still has the Raft index seen during planning.
+            expected=None if is_running else move.commit_index,
+            forward=is_running and move.is_skip,
+        )
+        for move in group_plan.moves
+    ]
+    request = ResetOffsetsRequest(group_plan.group, resets, client.settings.request_timeout_ms, dry_run)
+    if live is not None:
+        request = replace(request, pause=True, fence=live.fence, reason=live.reason)
+        request.timeout_ms = live.wait_ms if is_running else request.timeout_ms
+    before = await client.admin._groups.reset_in_parts(request)
+    if len(before) != len(resets):
+        return group_plan
+    moves = [move.from_offset(offset) for move, offset in zip(group_plan.moves, before, strict=True)]
+    for move, planned in zip(moves, group_plan.moves, strict=True):
+        if move.after != planned.after:
+            note(f"flyq: {move.tp} had already passed offset {planned.after}, so nothing was skipped")
+    return group_plan._replace(moves=moves)
+
+
+def _with_advice(error: FlyqError, live: LiveReset | None) -> FlyqError:
+    is_held = error.details.get("waiting_for") or error.details.get("running_jobs")
+    if isinstance(error, GroupHasMembers) and is_held and live is not None and not live.fence:
+        return GroupHasMembers(f"{error.message} (see --wait and --fence)", error.details)
+    return error
+
+
+def _add_results(results: Results, group_plan: GroupPlan, *, dry_run: bool) -> None:
+    name, error = id_text(group_plan.group), group_plan.error
     if error is not None:
         results.add(
             name, "reset", error, group=name, topic=None, partition=None, before=None, after=None, asked=None, lag=None
@@ -235,6 +282,10 @@ def _print_counts(group_plan: GroupPlan) -> None:
     lag = sum(move.lag for move in group_plan.moves)
     moves = f"{note_count(skipped, 'record', number_format=',')} to skip, {repeated:,} to read again"
     note(f"{id_text(group_plan.group)}: {moves}; {lag:,} left to read")
+    if group_plan.members:
+        note(
+            f"{id_text(group_plan.group)} is running; the reset pauses these partitions until its members release them"
+        )
 
 
 def _print_preview(plans: Sequence[GroupPlan]) -> None:

@@ -61,6 +61,16 @@ class Move(NamedTuple):
     queue: ShareState | None = None
 
     @property
+    def is_skip(self) -> bool:
+        """Whether the move is meant to leave records out, or at least to repeat none."""
+        return self.before is not None and (self.after > self.before or self.after == self.end)
+
+    def from_offset(self, committed: int) -> Move:
+        """Return the move as it is made once a running group has released its partition at `committed`, or -1."""
+        after = max(self.after, committed) if self.is_skip else self.after
+        return self._replace(before=None if committed < 0 else committed, after=after, end=max(self.end, after))
+
+    @property
     def skipped(self) -> int:
         """The unfinished records before the new offset. An upper bound if it is among a queue's delivered jobs."""
         if self.before is None or self.after <= self.before:

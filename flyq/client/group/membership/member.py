@@ -145,6 +145,8 @@ class GroupMember:
         self.progress: tuple[frozenset[str], int] | None = None
         """The topics in the last accepted heartbeat, and how far the coordinator is in assigning their partitions:
         `ASSIGNING`, `AWAITING_RELEASE` or `ASSIGNED`."""
+        self.pauses: list[str] = []
+        """A sentence about each of the group's pauses, from the last accepted heartbeat."""
         self._new_id = new_id
         self._instance = instance
         self._assignor = assignor
@@ -309,6 +311,7 @@ class GroupMember:
             return
         self._accepted_seq = request.seq
         self._has_reported_wait = False
+        self.pauses = response.pauses
         self._apply_success(response, sent, now)
         if self.state is State.MEMBER:
             self.progress = (frozenset(request.topics or ()), response.progress)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
-from typing import NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 from flyq.client.group.membership.member import (
     Assigned,
@@ -80,8 +80,23 @@ class Progress(NamedTuple):
     progress: int
 
 
+class PauseChanged(NamedTuple):
+    """One of the group's pauses has begun or ended (O12). The fields are those of the client's event."""
+
+    kind: Literal["group_paused", "group_resumed"]
+    message: str
+
+
 Event: TypeAlias = (
-    Progress | PartitionsAssigned | PartitionsRevoked | PartitionsLost | Joined | HeartbeatFailed | Accepted | Left
+    Progress
+    | PartitionsAssigned
+    | PartitionsRevoked
+    | PartitionsLost
+    | Joined
+    | HeartbeatFailed
+    | Accepted
+    | Left
+    | PauseChanged
 )
 
 
@@ -130,6 +145,7 @@ class Membership:
         self._left = False
         self._is_rejected = False
         self._progress: tuple[frozenset[str], int] | None = None
+        self._pauses: list[str] = []
         self._reported_error_type: type[FlyqError] | None = None
         self._busy_since: float | None = clock()
         self._idle_at = float("-inf")
@@ -294,6 +310,8 @@ class Membership:
         if self._member.progress is not None and self._member.progress != self._progress:
             self._progress = self._member.progress
             new_events.append(Progress(*self._progress))
+        if self._member.pauses != self._pauses:
+            new_events += self._pause_events()
         if self._member.state is State.LEFT and not self._left:
             self._left = True
             new_events.append(Left())
@@ -301,6 +319,12 @@ class Membership:
         if new_events:
             self._on_events(new_events)
         return requests
+
+    def _pause_events(self) -> list[PauseChanged]:
+        before, after = self._pauses, self._member.pauses
+        self._pauses = after
+        ended = [PauseChanged("group_resumed", f"this pause has ended: {text}") for text in before if text not in after]
+        return ended + [PauseChanged("group_paused", text) for text in after if text not in before]
 
     def _assign_serial(self, key: PartitionKey) -> int:
         self._serial += 1

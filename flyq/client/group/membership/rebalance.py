@@ -31,6 +31,7 @@ from flyq.client.group.membership.membership import (
     PartitionsAssigned,
     PartitionsLost,
     PartitionsRevoked,
+    PauseChanged,
     Progress,
 )
 from flyq.client.group.membership.offsets import fetch_committed, set_position, store_start_offsets
@@ -163,6 +164,8 @@ class Rebalance:
                 self._emit("group_trouble", event.error.message, error=type(event.error).__name__)
             elif isinstance(event, Accepted):
                 self.fatal_error = None
+            elif isinstance(event, PauseChanged):
+                self._emit(event.kind, event.message)
             elif isinstance(event, Left):
                 self.left.set()
                 self._emit("group_left", "left the group")

@@ -18,6 +18,7 @@ from flyq.broker.directory_lock import record_first_start
 from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker
 from flyq.model.errors import ConfigError, CorruptState, DataFolderLocked, UsageError
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.raft.machine_types import StoreTerm
 from flyq.raft.store.marker import Marker, encode_marker
 from flyq.raft.store.member_store import MemberStore
@@ -218,7 +219,9 @@ def kafka_broker(root: Path) -> None:
     """Write a standalone broker that last ran with two Kafka listeners."""
     ports = {"client": 7171, "kafka": 9093, "kafka-inner": 29092}
     endpoints = {name: BrokerEndpoint("localhost", port) for name, port in ports.items()}
-    command = RegisterBroker(1, 2, bytes([1]) * 8, endpoints, tried=[(n, bytes([1]) * 8) for n in (1, 2)], level=13)
+    command = RegisterBroker(
+        1, 2, bytes([1]) * 8, endpoints, tried=[(n, bytes([1]) * 8) for n in (1, 2)], level=HIGHEST_LEVEL
+    )
     stopped_cluster(root, 1, standalone=True, prepare=lambda metadata: metadata.do(command))
 
 

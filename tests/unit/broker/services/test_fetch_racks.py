@@ -15,6 +15,7 @@ from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.commands import commands as c
 from flyq.metadata.image.image import Reassignment
 from flyq.model import errors as e
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.messages import core as m
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.records.builder import encode_batch
@@ -107,7 +108,7 @@ async def cluster(tmp_path):
     cluster = Cluster(tmp_path)
     for n in (1, 2, 3):
         endpoints = {"client": c.BrokerEndpoint("127.0.0.1", n)}
-        cluster.apply(c.RegisterBroker(n, 2, b"n" * 16, endpoints, rack=f"r{n}", level=13))
+        cluster.apply(c.RegisterBroker(n, 2, b"n" * 16, endpoints, rack=f"r{n}", level=HIGHEST_LEVEL))
     cluster.apply(c.CreateTopic("t", 3, 3, {"min.insync.replicas": "2"}))
     async with cluster.running():
         yield cluster

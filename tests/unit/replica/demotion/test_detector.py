@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.metadata.commands import commands as c
+from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.limits import MIB
 from flyq.model.slow_broker import CANCELLED, INEFFECTIVE, SUSPENSION_SECONDS
 from flyq.replica.demotion.delay_comparison import DelayComparison
@@ -242,7 +243,7 @@ def placed(place, places):
     for broker, letter in enumerate(places, 1):
         endpoints = {"peer": c.BrokerEndpoint(letter if place == "host" else "localhost", broker)}
         rack = letter if place == "rack" else None
-        controller.cluster.do(c.RegisterBroker(broker, 9, bytes(8), endpoints, rack, level=13))
+        controller.cluster.do(c.RegisterBroker(broker, 9, bytes(8), endpoints, rack, level=HIGHEST_LEVEL))
     controller.cluster.do(c.DeleteTopic(controller.cluster.state().topic_id))
     return controller
 

@@ -1,0 +1,170 @@
+"""Pauses and resumes groups (O12), and resets the offsets of running ones (O13), on any broker."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.coordination.groups import GroupDirectory
+from flyq.broker.services.proposer import Proposer
+from flyq.groups.pauses.resets import is_ready, paused_scope, plan_reset, timeout_error
+from flyq.groups.pauses.status import pause_info, pause_infos
+from flyq.metadata.commands.group_commands import EndPause, PauseGroup, ResumeGroup
+from flyq.metadata.controller.controller import handle
+from flyq.metadata.controller.levels import require_level
+from flyq.metadata.image.group_image import NO_GROUP, GroupState
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.replay import replay_all
+from flyq.model.errors import (
+    FlyqError,
+    GroupHasMembers,
+    InvalidRequest,
+    MetadataConflict,
+    NotCoordinator,
+    OffsetConflict,
+)
+from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
+from flyq.model.messages.offset import ResetOffsetsRequest, ResetOffsetsResponse
+from flyq.model.messages.pause import (
+    PauseGroupRequest,
+    PauseGroupResponse,
+    PauseInfo,
+    ResumeGroupRequest,
+    ResumeGroupResponse,
+)
+from flyq.model.request import Peer, Reply, ServiceRequest
+
+POLL_SECONDS = 0.05
+FENCE_MS = 10_000
+"""How long members get to release before a reset with `fence` removes them, unless its timeout is short."""
+COMMIT_SECONDS = 2.0
+"""The part of a reset's timeout that is kept for its last command, unless the timeout is short."""
+DEADLINE_MARGIN_MS = 2_000
+"""A reset's pause outlasts its timeout by this much, for the difference between the brokers' clocks."""
+
+
+class PauseHandlers:
+    """The handlers that change a group's pauses."""
+
+    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
+        self._context = context
+        self._directory = directory
+        self._proposer = Proposer(context)
+
+    async def pause(self, request: ServiceRequest[PauseGroupRequest]) -> Reply[PauseGroupResponse]:
+        """Pause a group. Raises `UnknownGroup`, `UnknownTopic`, `UnknownPartition` or `WrongGroupType`."""
+        message, now_ms, loop = request.message, self._context.wall_ms(), asyncio.get_running_loop()
+        if not message.reason.strip():
+            raise InvalidRequest("a pause needs a reason, which tells others when they can resume the group")
+        until_ms = now_ms + message.duration_ms if message.duration_ms else 0
+        command = PauseGroup(message.group, now_ms, request.peer.principal, message.reason, message.topics, until_ms)
+        image, result = await self._change(command, message, "pausing a group")
+        if message.dry_run:
+            return Reply(PauseGroupResponse(pause_infos(image, _group(image, message.group), now_ms)[-1]))
+        deadline = loop.time() + message.wait_ms / 1000
+        pause = await self._wait(request.peer, message.group, result["index"], deadline, lambda p: p.state == "paused")
+        if pause is None:
+            raise MetadataConflict("the pause has expired, or was resumed or replaced, before the members had released")
+        return Reply(PauseGroupResponse(pause))
+
+    async def resume(self, request: ServiceRequest[ResumeGroupRequest]) -> Reply[ResumeGroupResponse]:
+        """Resume a group. Raises `UnknownGroup`, `UnknownTopic` or `UnknownPartition`."""
+        message = request.message
+        command = ResumeGroup(message.group, self._now(), message.topics)
+        _, result = await self._change(command, message, "resuming a group")
+        return Reply(ResumeGroupResponse(bool(result["changed"])))
+
+    async def reset(self, request: ServiceRequest[ResetOffsetsRequest]) -> Reply[ResetOffsetsResponse]:
+        """Pause the partitions, wait for their release, and reset and resume them in one command.
+
+        Raises `GroupHasMembers` if they are not released in time, or the errors of a pause or a reset.
+        """
+        message, now_ms = request.message, self._now()
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        pause = PauseGroup(
+            message.group,
+            now_ms,
+            request.peer.principal,
+            message.reason,
+            paused_scope(self._context.image(), message),
+            until_ms=now_ms + message.timeout_ms + DEADLINE_MARGIN_MS,
+            for_reset=True,
+            fence_ms=max(1, min(FENCE_MS, message.timeout_ms // 3)) if message.fence else 0,
+        )
+        _, result = await self._change(pause, message, "resetting the offsets of a group with members")
+        if message.dry_run:
+            return Reply(ResetOffsetsResponse(group=message.group))
+        index = result["index"]
+        try:
+            return Reply(await self._reset_when_released(request, index, deadline))
+        finally:
+            if any(pause.index == index for pause in _group(self._context.image(), message.group).pauses):
+                with suppress(FlyqError):  # its deadline ends the pause too
+                    await self._proposer.propose(EndPause(message.group, index, self._now()), DEADLINE_MARGIN_MS)
+
+    async def _reset_when_released(
+        self, request: ServiceRequest[ResetOffsetsRequest], index: int, deadline: float
+    ) -> ResetOffsetsResponse:
+        message, loop = request.message, asyncio.get_running_loop()
+        wait_until = deadline - min(COMMIT_SECONDS, message.timeout_ms / 4000)
+
+        def may_reset(pause: PauseInfo) -> bool:
+            return is_ready(self._context.image(), message.group, pause, self._now())
+
+        while True:
+            pause = await self._wait(request.peer, message.group, index, wait_until, may_reset)
+            if pause is None or request.peer.has_left():
+                raise GroupHasMembers("the reset was abandoned before the partitions were released; nothing changed")
+            if not may_reset(pause):
+                raise timeout_error(self._context.image(), message.group, pause)
+            command, before = plan_reset(self._context.image(), message, index, self._now())
+            try:
+                await self._proposer.propose(command, deadline=deadline)
+            except (GroupHasMembers, NotCoordinator, OffsetConflict) as error:  # a commit or an election came first
+                is_final = isinstance(error, OffsetConflict) and any(p.expected is not None for p in message.partitions)
+                if is_final or loop.time() >= wait_until:
+                    raise
+                await asyncio.sleep(POLL_SECONDS)
+            else:
+                return ResetOffsetsResponse(group=message.group, before=before)
+
+    async def _change(
+        self,
+        command: PauseGroup | ResumeGroup,
+        message: PauseGroupRequest | ResumeGroupRequest | ResetOffsetsRequest,
+        action: str,
+    ) -> tuple[MetadataImage, dict[str, int]]:
+        """Commit the command, or try it in a dry run. Return the metadata after it, and its result."""
+        if not message.reason.isprintable():
+            raise InvalidRequest("a reason must be one line of printable text")
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        await self._directory.groups()
+        await self._proposer.refresh(deadline)
+        image = self._context.image()
+        require_level(image, OPERATOR_ACTIONS_LEVEL, action)
+        if not message.dry_run:
+            result = await self._proposer.propose(command, deadline=deadline)
+            return self._context.image(), result
+        records, reply = handle(image, image.index + 1, command)
+        return replay_all(image, image.index + 1, records), reply.unwrap()
+
+    async def _wait(
+        self, peer: Peer, group_id: bytes, index: int, deadline: float, is_done: Callable[[PauseInfo], bool]
+    ) -> PauseInfo | None:
+        """Return the pause once it `is_done`, the deadline has passed or the client is gone, or None if it has ended."""
+        while True:
+            image = self._context.image()
+            group = _group(image, group_id)
+            found = next((pause_info(image, group, p, self._now()) for p in group.pauses if p.index == index), None)
+            if found is None or is_done(found) or peer.has_left() or asyncio.get_running_loop().time() >= deadline:
+                return found
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _now(self) -> int:
+        return self._context.wall_ms()
+
+
+def _group(image: MetadataImage, group_id: bytes) -> GroupState:
+    return (image.groups.group(group_id) if image.groups is not None else None) or NO_GROUP
