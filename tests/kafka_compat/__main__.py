@@ -1,7 +1,8 @@
 """Run the same scenarios against Apache Kafka and FlyQ, and report every difference.
 
 The exactly-once applications run on three FlyQ brokers instead, and must produce exact totals.
-So does `handover`, in which each client takes over a group from a member that uses the other protocol.
+So does `handover`, in which each client takes over a group from a member that uses the other protocol,
+and `incident`, which pauses and rewinds running groups.
 In `stored-logs`, each client reads logs that only FlyQ has, and must get what FlyQ's own client gets.
 The imports start their own Kafka clusters, which FlyQ must equal afterwards.
 Exits with 1 for a difference that differences.toml does not list, and with 2 if a scenario cannot run.
@@ -23,12 +24,13 @@ from bench.systems.system import running
 from tests.kafka_compat.exactly_once import APPLICATIONS, check_exactly_once
 from tests.kafka_compat.handover import HANDOVER, check_handover
 from tests.kafka_compat.imports.check import IMPORTS, check_import
+from tests.kafka_compat.incident import INCIDENT, check_incident
 from tests.kafka_compat.results import compare, load_differences, load_recording, save_recording
 from tests.kafka_compat.scenarios import SCENARIOS, ScenarioFailed, run_scenario
 from tests.kafka_compat.stored_logs import STORED_LOGS, check_stored_logs
 from tests.support.kafka.listener import kafka_broker
 
-NAMES = [*SCENARIOS, *APPLICATIONS, HANDOVER, STORED_LOGS, *IMPORTS]
+NAMES = [*SCENARIOS, *APPLICATIONS, HANDOVER, INCIDENT, STORED_LOGS, *IMPORTS]
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -51,6 +53,9 @@ async def check(name: str, options: argparse.Namespace, directory: Path) -> bool
         return True
     if name == HANDOVER:
         print(f"{name}: {await check_handover(directory / name)}", flush=True)
+        return True
+    if name == INCIDENT:
+        print(f"{name}: {await check_incident(directory / name)}", flush=True)
         return True
     if name == STORED_LOGS:
         print(f"{name}: {await check_stored_logs(directory / name)}", flush=True)

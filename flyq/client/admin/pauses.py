@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import timedelta
 
-from flyq.client.admin.base import AdminBase
+from flyq.client.admin.base import BaseAdmin
 from flyq.client.admin.groups import GroupName
 from flyq.client.arguments import checked_methods, to_ms
 from flyq.client.settings import id_bytes
@@ -17,7 +17,7 @@ from flyq.protocol import apis
 
 
 @checked_methods
-class PauseAdmin(AdminBase):
+class PauseAdmin(BaseAdmin):
     async def pause_group(
         self,
         group: GroupName,

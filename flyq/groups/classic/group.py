@@ -162,9 +162,9 @@ class ClassicGroup:
 
         Every member must first have its assignment. One that never saw a partition go could keep its position in it.
         """
-        if self._must_confirm_release or stored.unapplied_pauses not in (0, self.applied_pauses):
-            if self.generation.phase == "stable" and all(member.synced for member in self.members.values()):
-                self._start_rebalance(now)
+        is_due = self._must_confirm_release or stored.unapplied_pauses not in (0, self.applied_pauses)
+        if is_due and self.generation.phase == "stable" and all(member.synced for member in self.members.values()):
+            self._start_rebalance(now)
 
     def late_members(self) -> tuple[bytes, ...]:
         """Return the sorted ids of the members that the current rebalance waits for."""

@@ -1,1 +1,1 @@
-"""Pauses of groups and queues (O12): their progress, and the coordinator's work on their deadlines."""
+"""The progress of pauses (O12), and the decisions in the reset of a running group (O13)."""

@@ -187,7 +187,7 @@ class GroupDraft:
         return any(changed or key != ASSIGNOR for key in self.configs)
 
     def remove_if_unused(self) -> None:
-        """Remove the group with this command, unless it has members, offsets or pauses, or remembers a deleted topic."""
+        """Remove the group with this command, unless it has members, offsets, pauses or deleted topics."""
         self._remove_if_unused = True
 
     def set_pauses(self, pauses: tuple[Pause, ...], time_ms: int) -> None:

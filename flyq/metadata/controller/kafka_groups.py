@@ -170,7 +170,14 @@ def _check_coordinator(draft: PartitionDraft, commit: KafkaCommit) -> int:
     return OK_CODE if commit.leader_epoch == draft.leader_epoch else NotCoordinator.code
 
 
-def check_transaction_member(image: MetadataImage, group: GroupState, operation: AddOffsets, key: PartitionKey) -> int:
+def check_transaction_after_reset(image: MetadataImage, group: GroupState, member: bytes, key: PartitionKey) -> int:
+    """Return the error code that keeps a transaction from undoing a running group's reset, or `OK_CODE` (O13)."""
+    current = group.offsets.get(key)
+    is_moved = current is not None and current.member == MOVED_MEMBER
+    return IllegalGeneration.code if is_moved and _undoes_reset(image, group, member, key) else OK_CODE
+
+
+def check_transaction_member(group: GroupState, operation: AddOffsets, key: PartitionKey) -> int:
     """Return the error code that rejects an offset in a transaction, or `OK_CODE` (T6).
 
     As in Kafka, the producer need not name a member, and it may add offsets during a rebalance. A stale member epoch is
@@ -178,9 +185,6 @@ def check_transaction_member(image: MetadataImage, group: GroupState, operation:
     """
     if group.share:
         return WrongGroupType.code
-    current = group.offsets.get(key)
-    if current is not None and current.member == MOVED_MEMBER and _undoes_reset(image, group, operation.member, key):
-        return IllegalGeneration.code
     if operation.generation < 0 and not operation.member and operation.instance is None:
         owner = group.members.get(group.owners.get(key, b""))
         return UnknownMember.code if owner is not None and owner.kafka is None else OK_CODE

@@ -15,7 +15,11 @@ from flyq.metadata.commands.group_commands import Commit, KafkaOffset
 from flyq.metadata.commands.transaction_commands import AddOffsets
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.controller.group_offsets import check_commit, check_partition_exists
-from flyq.metadata.controller.kafka_groups import check_transaction_member, store_kafka_offset
+from flyq.metadata.controller.kafka_groups import (
+    check_transaction_after_reset,
+    check_transaction_member,
+    store_kafka_offset,
+)
 from flyq.metadata.controller.transaction_draft import TransactionsDraft
 from flyq.metadata.image.group_image import OffsetEntry, PartitionKey, entry_cost, offset_cost
 from flyq.metadata.image.transaction_image import GroupPartition, PendingOffset, TransactionState, pending_cost
@@ -36,7 +40,8 @@ def add_offsets(
     offsets, codes, reserved = dict(state.offsets), [], 0
     for requested in operation.offsets:
         key = (requested.topic_id, requested.partition)
-        code = check_partition_exists(draft.image, key) or check_transaction_member(draft.image, stored, operation, key)
+        code = check_partition_exists(draft.image, key) or check_transaction_member(stored, operation, key)
+        code = code or check_transaction_after_reset(draft.image, stored, operation.member, key)
         if code == OK_CODE:
             needed = _extra_bytes(group, key, requested.metadata)
             earlier = offsets.get((operation.group, *key))

@@ -20,6 +20,7 @@ from flyq.model.messages import log_level as ll
 from flyq.model.messages import lookup as lk
 from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
+from flyq.model.messages import pause as pa
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import registry as rg
@@ -134,6 +135,8 @@ CASES: dict[Api, Case] = {
     apis.DELETE_GROUPS: Case(o.DeleteGroupsRequest([b"shop"]), ((OP.DELETE, KIND.GROUP, "shop"),)),
     apis.REMOVE_MEMBERS: Case(o.RemoveMembersRequest(b"shop"), (ALTER_GROUP,)),
     apis.RESET_OFFSETS: Case(o.ResetOffsetsRequest(b"shop", [o.ResetPartition(ORDERS, 0, 1)]), (ALTER_GROUP, READ)),
+    apis.PAUSE_GROUP: Case(pa.PauseGroupRequest(b"shop", "a test", {"orders": ()}), (ALTER_GROUP, READ)),
+    apis.RESUME_GROUP: Case(pa.ResumeGroupRequest(b"shop", {"orders": ()}), (ALTER_GROUP, READ)),
     apis.ALTER_GROUP: Case(o.AlterGroupRequest(b"shop"), (ALTER_GROUP,)),
     apis.LOOKUP: Case(lk.LookupRequest([lk.LookupPartition(ORDERS, 0)], "key", b"x"), (READ,)),
     apis.DESCRIBE_INDEXES: Case(i.DescribeIndexesRequest([REF]), (SEE,)),

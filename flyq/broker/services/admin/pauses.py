@@ -153,7 +153,7 @@ class PauseHandlers:
     async def _wait(
         self, peer: Peer, group_id: bytes, index: int, deadline: float, is_done: Callable[[PauseInfo], bool]
     ) -> PauseInfo | None:
-        """Return the pause once it `is_done`, the deadline has passed or the client is gone, or None if it has ended."""
+        """Return the pause once it `is_done`, time is up or the client is gone. Return None if the pause has ended."""
         while True:
             image = self._context.image()
             group = _group(image, group_id)

@@ -49,6 +49,7 @@ class Move(NamedTuple):
 
     `before` is the committed offset, if any. `after` is `requested` clamped to the log's range, which ends at `end`.
     `commit_index` is the Raft index at which `before` was committed, or 0 if there is no committed offset.
+    `is_skip` marks a move that only leaves records out, and so must not rewind a group that has passed them.
     """
 
     tp: TopicPartition
@@ -59,11 +60,7 @@ class Move(NamedTuple):
     commit_index: int
     metadata: bytes = b""
     queue: ShareState | None = None
-
-    @property
-    def is_skip(self) -> bool:
-        """Whether the move is meant to leave records out, or at least to repeat none."""
-        return self.before is not None and (self.after > self.before or self.after == self.end)
+    is_skip: bool = False
 
     def from_offset(self, committed: int) -> Move:
         """Return the move as it is made once a running group has released its partition at `committed`, or -1."""
@@ -124,11 +121,16 @@ def plan(
                 _commit_index(committed),
                 metadata,
                 None if committed is None else committed.queue,
+                is_skip=target.kind in (ResetKind.SHIFT, ResetKind.LATEST) and _is_ahead(target, committed, after),
             )
         )
     if bounds and not moves:
         raise UsageError("these partitions have no committed offsets to shift; use another reset option")
     return moves
+
+
+def _is_ahead(target: ResetTarget, committed: CurrentOffset | None, after: int) -> bool:
+    return target.value >= 0 and (committed is None or committed.offset <= after)
 
 
 def _commit_index(committed: CurrentOffset | None) -> int:
