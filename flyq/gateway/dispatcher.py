@@ -4,21 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import re
 from collections.abc import Callable
 
 from aiohttp import web
+from msgspec.structs import replace
 
+from flyq.gateway.query import flag
 from flyq.gateway.upgrade import peer_of
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition, error_from_code
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages.core import ISOLATION_LEVELS, READ_UNCOMMITTED
+from flyq.model.messages.lookup import LookupRequest
 from flyq.model.request import ServiceResult
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
 from flyq.protocol.request import Handler, Reply, Request
+
+_ABOUT_CHANGES = re.compile(r"^the cluster's metadata cannot be changed now: |; nothing was (done|changed)$")
+"""What errors tell the sender of a change. It would confuse a client that only reads."""
 
 
 def http_handler(registry: ConnectionRegistry) -> Handler:
@@ -46,6 +53,12 @@ def http_handler(registry: ConnectionRegistry) -> Handler:
     return handle
 
 
+def _is_consumer(request: web.Request) -> bool:
+    """Return whether a request asks for records, unless it only displays them. Other routes read to report a state."""
+    is_read = request.method == "GET" and request.path.endswith(("/records", "/lookup"))
+    return is_read and request.path.startswith("/v1/topics/") and not flag(request.query, "monitoring")
+
+
 class RequestDispatcher:
     """A callable that executes a native request for an HTTP request. Errors of the handlers propagate.
 
@@ -61,10 +74,17 @@ class RequestDispatcher:
     ) -> tuple[R, Buffer]:
         """Return the response and its payload. Without `broker`, this broker or the partition leader responds."""
         peer = peer_of(request)
+        if isinstance(message, m.FetchRequest | LookupRequest) and not _is_consumer(request):
+            message = replace(message, monitoring=True)
         native_request = Request(api, api.max_version, 0, message, memoryview(b""), peer, broker=broker)
-        result = self._handler(native_request)
-        if inspect.isawaitable(result):
-            result = await result
+        try:
+            result = self._handler(native_request)
+            if inspect.isawaitable(result):
+                result = await result
+        except FlyqError as error:
+            if request.method == "GET":
+                error.message = _ABOUT_CHANGES.sub("", error.message)
+            raise
         if not isinstance(result, Reply) or not isinstance(result.message, api.response):
             raise FlyqError(f"{api.name} returned no response")
         if result.payload and peer.activity is not None:

@@ -38,9 +38,9 @@ input, button { font: inherit; padding: .5rem; margin: .3rem 0 1rem }
 """
 # Without an `action`, the fragment of the URL is kept. It holds the page that the user wanted to open.
 _FORM = """<form method="post">
-<label>User <input name="user" autocomplete="username" autofocus></label>
+<label>User <input name="user" value="{user}" autocomplete="username"{user_focus}></label>
 <label>Password, or token (leave User empty)
-<input name="password" type="password" autocomplete="current-password" required></label>
+<input name="password" type="password" autocomplete="current-password" required{password_focus}></label>
 <button>Log in</button>
 </form>
 """
@@ -57,7 +57,7 @@ class LoginPage:
         return [web.get("/login", self.form), web.post("/login", self.submit)]
 
     async def form(self, _: web.Request) -> web.Response:
-        return _page("")
+        return _page("", 200, _form(""))
 
     async def submit(self, request: web.Request) -> web.Response:
         """Set the cookie and redirect to `home`, or show the form again with the error."""
@@ -73,7 +73,7 @@ class LoginPage:
         try:
             cookie = await self._cookie(request, user.strip(), password)
         except (AuthenticationFailed, BrokerBusy) as error:
-            return _page(error.message, 401)
+            return _page(error.message, 401, _form(user))
         response = web.Response(status=303, headers={**_HEADERS, "Location": self._home})
         secure = request.transport is not None and request.transport.get_extra_info("sslcontext") is not None
         response.set_cookie(COOKIE, cookie, max_age=COOKIE_SECONDS, httponly=True, samesite="Strict", secure=secure)
@@ -91,7 +91,13 @@ class LoginPage:
             raise
 
 
-def _page(message: str, status: int = 200, form: str = _FORM) -> web.Response:
+def _form(user: str) -> str:
+    """After a failure, the user's name is kept, and the password has the focus."""
+    user_focus, password_focus = ("", " autofocus") if user else (" autofocus", "")
+    return _FORM.format(user=html.escape(user), user_focus=user_focus, password_focus=password_focus)
+
+
+def _page(message: str, status: int, form: str) -> web.Response:
     text = f"{_HEADING % html.escape(message)}{form}</html>\n"
     return web.Response(text=text, status=status, content_type="text/html", headers=_HEADERS)
 

@@ -29,11 +29,12 @@ PARAMETERS = {
     "/v1/topics": "after",
     "/v1/topics/{name}/groups": "after",
     "/v1/topics/{name}/indexes": "after broker",
-    "/v1/topics/{name}/lookup": "field value value_hex prefix order limit partition cursor isolation_level partial raw",
+    "/v1/topics/{name}/lookup": "field value value_hex prefix order limit partition cursor isolation_level partial "
+    "raw monitoring",
     "/v1/topics/{name}/partitions": "after segments",
     "/v1/topics/{name}/partitions/health": _HEALTH,
     "/v1/topics/{name}/records": "from backwards partition limit key header value cut cursor isolation_level "
-    "dead_letters partial key_hex header_hex value_hex raw",
+    "dead_letters partial key_hex header_hex value_hex field raw monitoring",
     "/v1/transactions": "after all",
 }
 """The parameters of each GET route."""

@@ -6,13 +6,14 @@ matches both as it is stored and with such escapes decoded, which is how the das
 
 from __future__ import annotations
 
+import codecs
 import json
 import re
 import unicodedata
 from collections.abc import Iterable
 
 from flyq.host.filesystem import Buffer
-from flyq.model.limits import MIB
+from flyq.model.limits import KIB, MIB
 
 _CODE = rb"(?:[\\/]|u(?:[dD][89abAB]HH\\u[dD][c-fC-F]HH|HHHH))".replace(b"H", b"[0-9a-fA-F]")
 _ESCAPE = re.compile(rb"\\%b" % _CODE)
@@ -21,6 +22,14 @@ _INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
 _JOINERS = "\u200c\u200d"
 """These are invisible, but emoji and Persian words need them."""
 _JSON_START = re.compile(rb'\s*[\[{"]')
+_STRING = re.compile(rb'"(?:[^"\\]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+(?:"|(?:\\u?[0-9a-fA-F]*)?\Z)')
+_NOT_JSON = re.compile(
+    rb"[^\s\w\[\]{},:.+-]"  # a foreign character
+    rb"|\b(?!true\b|false\b|null\b|NaN\b|Infinity\b)[A-Za-z_]\w*\W"  # a word
+    rb"|[\w\]}]\s*[\[{]|[\]}]\s*\w|\w\s+\w"  # two values without a separator
+)
+_EXAMINED_BYTES = 4 * KIB
+_CONTROL_CHARACTERS = bytes([*range(9), *range(14, 32)])
 _NEVER_ESCAPED = re.compile(rb"[\w .,:-]*")
 """No common encoder escapes these characters, so a search for an id need not decode anything."""
 _MAX_EXPANSION = 6
@@ -29,7 +38,23 @@ _MAX_EXPANSION = 6
 
 def readable(field: bytes) -> bytes:
     """Decode the unnecessary escapes of a field that starts like JSON. Return any other field unchanged."""
-    return _unescape(field) if b"\\" in field and _JSON_START.match(field) else field
+    return _unescape(field) if b"\\" in field and starts_like_json(field) else field
+
+
+def starts_like_json(field: Buffer) -> bool:
+    """Return whether a field begins with JSON, which may be truncated. `bytes.js` has the same rule."""
+    start = bytes(field[:_EXAMINED_BYTES])
+    return _JSON_START.match(start) is not None and _NOT_JSON.search(_STRING.sub(b" 0 ", start)) is None
+
+
+def is_binary(field: Buffer) -> bool:
+    """Return whether the dashboard shows a field in hexadecimal. `bytes.js` has the same rule."""
+    start = bytes(field[:MIB])
+    try:
+        text, _ = codecs.utf_8_decode(start, "strict", len(field) <= MIB)
+    except UnicodeDecodeError:
+        return True
+    return len(start) - len(start.translate(None, _CONTROL_CHARACTERS)) > len(text) / 8
 
 
 def field_equals(field: bytes | None, wanted: bytes | None) -> bool:

@@ -124,15 +124,16 @@ def is_same_json(left: bytes, right: bytes) -> bool:
     if left == right:
         return True
     with suppress(ValueError, RecursionError, ArithmeticError, msgspec.DecodeError):
-        return _is_same(json_text.decode_exactly(left), json_text.decode_exactly(right))
+        return is_same_value(json_text.decode_exactly(left), json_text.decode_exactly(right))
     return False
 
 
-def _is_same(left: Any, right: Any) -> bool:
+def is_same_value(left: Any, right: Any) -> bool:
+    """Like `is_same_json`, for parsed JSON."""
     if isinstance(left, dict) and isinstance(right, dict):
-        return left.keys() == right.keys() and all(_is_same(item, right[name]) for name, item in left.items())
+        return left.keys() == right.keys() and all(is_same_value(item, right[name]) for name, item in left.items())
     if isinstance(left, list) and isinstance(right, list):
-        return len(left) == len(right) and all(map(_is_same, left, right))
+        return len(left) == len(right) and all(map(is_same_value, left, right))
     return isinstance(left, bool) == isinstance(right, bool) and bool(left == right)
 
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import cache, partial
 from typing import Protocol
 
 from flyq.host.clock import boot_time
-from flyq.model.errors import FlyqError, NotAvailable, NotRegistered, SchemaMismatch
+from flyq.model.errors import FlyqError, NotAvailable, NotRegistered, SchemaMismatch, UsageError
 from flyq.registry.conversion import Converter, ReadAhead, Task
 from flyq.registry.copies import json_payload
+from flyq.registry.field_condition import Speller
 from flyq.registry.jobs import Action
 from flyq.registry.records import Version
 from flyq.registry.state import RegistryState
@@ -116,6 +118,7 @@ class FieldReader:
     def __init__(self, decoder: RecordDecoder, max_bytes: int, action: Action = Action.SHOW) -> None:
         self._decoder, self._max_bytes, self._action = decoder, max_bytes, action
         self.ahead = ReadAhead(decoder.converter)
+        self._spellers: dict[bytes, Speller | None] = {}
 
     def expect(self, fields: Iterable[Field]) -> None:
         """Name the fields that `json` will probably get next, which makes it faster. They need not be framed."""
@@ -138,6 +141,22 @@ class FieldReader:
         if task.schema.type is SchemaType.JSON:
             return json_payload(task.data)
         return self.ahead.result(task)
+
+    def speller(self, prefix: bytes) -> Speller | None:
+        """Return that of a schema which `json` has used, unless the schema leaves JSON as it is."""
+        if prefix not in self._spellers:
+            self._spellers[prefix] = None
+            if (uses := self._decoder.uses(prefix)) and uses[-1].schema_type is not SchemaType.JSON:
+                schema = self._decoder.registry.state.resolve(*uses[-1].content)
+                self._spellers[prefix] = cache(partial(self._spell, schema))
+        return self._spellers[prefix]
+
+    def _spell(self, schema: Definition, text: bytes) -> bytes | None:
+        try:
+            payload = self.ahead.result(Task(schema, text, Action.WRITE))
+            return self.ahead.result(Task(schema, framing.prefix(1) + payload))
+        except (SchemaMismatch, UsageError):
+            return None
 
     def _task(self, prefix: bytes, data: bytes, headers: Headers, field: str) -> Task:
         if not (uses := self._decoder.uses(prefix)):

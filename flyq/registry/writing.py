@@ -95,6 +95,17 @@ def stored_keys(catalog: Catalog, subject: Subject, key: bytes) -> dict[int, byt
     return found
 
 
+def searched_keys(catalog: Catalog, subject: Subject, key: bytes) -> list[bytes]:
+    """Like `stored_keys`. JSON is stored as its producer has spelled it, so also return it with the usual spaces."""
+    found = []
+    for schema_id, data in stored_keys(catalog, subject, key).items():
+        found.append(data)
+        if schema_of(catalog, schema_id).definition.type is SchemaType.JSON:
+            prefix = framing.prefix(schema_id)
+            found.append(prefix + msgspec.json.format(data.removeprefix(prefix), indent=0))
+    return found
+
+
 class FieldWriter:
     """Writes the "key" or "value" of one topic's records.
 

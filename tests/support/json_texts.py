@@ -5,6 +5,10 @@ _UNCHANGED = (
     r'"\u0000\u001b\u007f\u009b\u202E\u2066\u061c\u2028\udb40\udc41"',
     r'"\ud83d \ude00\ud83d"',
     r"not JSON: \u00fc",
+    r"[INFO] C:\users\u00e9x a\/b",
+    r'[2024] "a\/b"',
+    r'"C:\users\u00e9x"',
+    r"{name} a\/b",
 )
 SHOWN = {
     r'{"M\u00fcller": 12345678901234567890.10}': '{"Müller": 12345678901234567890.10}',

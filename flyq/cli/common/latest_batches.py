@@ -29,7 +29,7 @@ async def batches_before(cluster: Cluster, tp: TopicPartition, end: int, size: i
     async def send(connection: Connection, leaders: list[LeaderRef]) -> list[m.FetchResult]:
         nonlocal batches
         part = m.FetchPartition(leaders[0].topic_id, tp.partition, end, size, leaders[0].leader_epoch)
-        request = m.FetchRequest([part], 0, backwards=True, formats=ALL_FORMATS)
+        request = m.FetchRequest([part], 0, backwards=True, formats=ALL_FORMATS, monitoring=True)
         response, batches = await cluster.request(connection, apis.FETCH, request, m.FetchResponse)
         return response.partitions
 

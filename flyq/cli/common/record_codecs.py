@@ -20,7 +20,8 @@ from flyq.codecs import SchemaCodec, schema
 from flyq.host.collector import collector_paused
 from flyq.model.errors import FlyqError, NotRegistered, UndecodableRecord, UsageError
 from flyq.model.inputs.escapes import escape_json
-from flyq.registry.copies import FIELDS, digest, fingerprint, is_key
+from flyq.registry.copies import FIELDS, digest, fingerprint
+from flyq.registry.record_filter import Decoded
 from flyq.schema.framing import GUID_PREFIX_SIZE, HEADER_NAMES, PREFIX_SIZE, header_prefix, schema_id
 from flyq.worker.importing import load_codec, prepare_imports
 
@@ -158,12 +159,12 @@ class RecordCodecs:
             decoded = self._prepared.get((id(record), field)) or self._deserializers[field].deserialize(record)
             return getattr(self._converters[field].deserialize(decoded), field) or b"null"
 
-    def has_key(self, record: ConsumerRecord, typed: bytes) -> bool:
-        """An automatic key matches by its bytes, or by what they stand for. Raises `UndecodableRecord`."""
-        if record.key == typed or (decoded := self.json(record, "key")) is None:
-            return record.key == typed
-        key: SchemaJson = self._prepared[id(record), "key"].key
-        return key.is_key(typed) or is_key(decoded, typed)
+    def field(self, record: ConsumerRecord, name: str) -> Decoded | None:
+        """Return an automatic field for a search, or None if it stays bytes. Raises `UndecodableRecord`."""
+        if (text := self.json(record, name)) is None:
+            return None
+        decoded: SchemaJson = getattr(self._prepared[id(record), name], name)
+        return Decoded(schema_id(getattr(record, name)), text, speller=decoded.speller)
 
     def document(self, record: ConsumerRecord) -> dict[str, Any]:
         """Return the fields to add to a record's JSON form. Raises `UndecodableRecord`."""

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any, NamedTuple
 
 from flyq.codecs import SchemaCodec
-from flyq.model.errors import SchemaMismatch
-from flyq.registry.writing import key_texts
+from flyq.model.errors import SchemaMismatch, UsageError
+from flyq.registry.field_condition import Speller
 from flyq.schema import framing
 from flyq.schema.definition import SchemaType
 from flyq.schema.models import Decode, Plain
 from flyq.schema.payloads.base import Payloads
+from flyq.schema.payloads.json_schema import JsonPayloads
 
 _ANY_PREFIX = framing.prefix(1)
 
@@ -22,19 +23,21 @@ class SchemaJson(NamedTuple):
     text: bytes
     payloads: Payloads
 
-    def is_key(self, typed: bytes) -> bool:
-        """Return whether `flyq produce` would write this key for `typed`, if it used the same schema."""
-        return self.text == _printed_key(self.payloads, typed)
+    @property
+    def speller(self) -> Speller | None:
+        return None if isinstance(self.payloads, JsonPayloads) else _speller(self.payloads)
 
 
 @lru_cache(maxsize=1_024)
-def _printed_key(payloads: Payloads, typed: bytes) -> bytes | None:
-    for text in key_texts(typed):
+def _speller(payloads: Payloads) -> Speller:
+    @cache
+    def spell(text: bytes) -> bytes | None:
         try:
             return payloads.to_json_text(_ANY_PREFIX + payloads.from_json_text(text))
-        except SchemaMismatch:
-            continue
-    return None
+        except (SchemaMismatch, UsageError):
+            return None
+
+    return spell
 
 
 class _AsJson(Plain):

@@ -16,17 +16,22 @@ _Offsets = dict[TopicPartition, int]
 
 
 async def find_bounds(
-    consumer: Consumer, tps: Sequence[TopicPartition], spec: OffsetSpec, *, until_end: bool
+    consumer: Consumer, tps: Sequence[TopicPartition], spec: OffsetSpec, *, until_end: bool, clamps: bool = False
 ) -> tuple[_Offsets, _Offsets]:
-    """Return the start and stop offsets. Without stop offsets, reading never ends. Raises `OffsetOutOfRange`."""
+    """Return the start and stop offsets. Without stop offsets, reading never ends.
+
+    Raises `OffsetOutOfRange`, unless it `clamps` an offset to each partition's log.
+    """
     low, high = await consumer.beginning_offsets(tps), await consumer.end_offsets(tps)
-    if spec.kind is From.OFFSET:
+    if spec.kind is From.OFFSET and not clamps:
         _check_offset(spec.value, low, high, until_end=until_end)
     at_time: _Offsets = {}
     if spec.kind is From.TIME:
         found = await consumer._offsets_for_times(dict.fromkeys(tps, spec.value))
         at_time = {tp: record.offset for tp, record in found.items() if record is not None}
     starts = {tp: start_offset(spec, low[tp], high[tp], at_time.get(tp)) for tp in tps}
+    if clamps:
+        starts = {tp: max(start, low[tp]) for tp, start in starts.items()}
     if spec.kind is From.LAST:
         for tp in tps:
             if low[tp] < starts[tp] < high[tp]:

@@ -8,9 +8,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.cli.common.input import argument_bytes
 from flyq.cli.common.output import note
+from flyq.cli.consume.record_filter import parse_hex
 from flyq.cli.consume.writer import RecordWriter
+from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import ConfigError, FlyqError, UsageError
 from flyq.model.index_fields import parse_index_field
+from flyq.registry.writing import searched_keys
 from flyq.schema.framing import schema_id
 
 if TYPE_CHECKING:
@@ -22,7 +25,6 @@ if TYPE_CHECKING:
     from flyq.client.records import ConsumerRecord
     from flyq.model.ids import TopicPartition
 
-_WRITE_BATCH_RECORDS = 500
 _SAMPLE_RECORDS = 100
 
 
@@ -31,17 +33,30 @@ ORDERS = (OLDEST, NEWEST)
 
 
 class Where(NamedTuple):
-    """An index lookup: a field as named in `index.secondary`, and a value or value prefix."""
+    """An index lookup: a field as named in `index.secondary`, and a value or prefix, as text, as bytes or as both."""
 
     field: str
-    value: bytes
+    value: bytes | None
     prefix: bool
+    data: bytes | None = None
     newest_first: bool = False
     isolation_level: IsolationLevel = "read_committed"
 
 
-def parse_where(text: str) -> Where:
-    """Parse `key=V`, `header.NAME=V`, `json.PATH=V` or `cbor.PATH=V`. Raises `UsageError`.
+def parse_where(text: str | None, digits: str | None = None) -> Where | None:
+    """Parse `--where` and `--where-hex`. Raises `UsageError`."""
+    typed = None if text is None else _parse("--where", text)
+    if digits is None:
+        return typed
+    binary = _parse("--where-hex", digits)
+    if typed is not None and (typed.field, typed.prefix) != (binary.field, binary.prefix):
+        raise UsageError("--where and --where-hex must name the same field, and both or neither must end with *")
+    data = parse_hex("--where-hex", (binary.value or b"").decode(errors="replace"))
+    return binary._replace(value=None if typed is None else typed.value, data=data)
+
+
+def _parse(option: str, text: str) -> Where:
+    """Parse `key=V`, `header.NAME=V`, `json.PATH=V` or `cbor.PATH=V`.
 
     A trailing `*` makes V a prefix; a trailing `\\*` is a literal asterisk.
     """
@@ -53,7 +68,7 @@ def parse_where(text: str) -> Where:
         field = parse_index_field(f"{kind}:{rest}" if dot else kind).text
     except ConfigError as error:
         raise UsageError(
-            f"--where takes key=V, header.NAME=V, json.PATH=V or cbor.PATH=V, not {text[:100]!r}: {error.message}"
+            f"{option} takes key=V, header.NAME=V, json.PATH=V or cbor.PATH=V, not {text[:100]!r}: {error.message}"
         ) from None
     if value.endswith("\\*"):
         return Where(field, argument_bytes(value[:-2] + "*"), prefix=False)
@@ -62,31 +77,18 @@ def parse_where(text: str) -> Where:
     return Where(field, argument_bytes(value), prefix=False)
 
 
-async def _values(client: Client, where: Where, topic: str) -> dict[int | None, bytes]:
-    """Return the bytes to look up. A key has other bytes in each version of its subject, which are listed by id."""
+async def _encoded_keys(client: Client, topic: str, key: bytes, *, prefix: bool) -> list[bytes]:
+    """Return the bytes that a key has in the versions of its subject."""
     from flyq.cli.common.topic_schemas import TopicSchemas
-    from flyq.registry.writing import stored_keys
 
     schemas = TopicSchemas(client._require_open_cluster())
     subject = await schemas.subject(topic, "key")
-    if subject.ids and where.prefix:
+    if subject.ids and prefix:
         raise UsageError(
             f"keys with the schema of {subject.name} cannot be found by a prefix; give the whole key, or pass "
             "--key-codec raw to compare stored bytes"
         )
-    encoded = await schemas.run(lambda: stored_keys(schemas, subject, where.value))
-    return dict([(None, where.value), *encoded.items()])
-
-
-async def _merged(lookups: Sequence[AsyncIterator[ConsumerRecord]], where: Where) -> AsyncIterator[ConsumerRecord]:
-    """Merge by timestamp, as one lookup merges its partitions."""
-    heads = {lookup: record for lookup in lookups if (record := await anext(lookup, None)) is not None}
-    choose = max if where.newest_first else min
-    while heads:
-        lookup = choose(heads, key=lambda each: (heads[each].timestamp, heads[each].offset))
-        yield heads.pop(lookup)
-        if (record := await anext(lookup, None)) is not None:
-            heads[lookup] = record
+    return await schemas.run(lambda: searched_keys(schemas, subject, key))
 
 
 async def _warn_of_schemas(
@@ -138,34 +140,36 @@ async def write_matches(
 ) -> None:
     """Write the matching records in the requested order, one topic at a time."""
     for topic in dict.fromkeys(tp.topic for tp in tps):
-        partition_numbers = [tp.partition for tp in tps if tp.topic == topic]
-        batch: list[ConsumerRecord] = []
-        values: dict[int | None, bytes] = {None: where.value}
-        matches_all = where.prefix and not where.value
-        if where.field == "key" and not (wanted.has_raw_keys or matches_all):
-            values = await _values(client, where, topic)
-        lookups = [
-            client.lookup(
-                topic,
-                where.field,
-                value,
-                prefix=where.prefix,
-                newest_first=where.newest_first,
-                partitions=partition_numbers,
-                isolation_level=where.isolation_level,
-            )
-            for value in values.values()
-        ]
-        found = lookups[0] if len(lookups) == 1 else _merged(lookups, where)
-        if where.field != "key" or not (wanted.has_raw_keys or matches_all):
-            await _warn_of_schemas(client, where, [tp for tp in tps if tp.topic == topic], set(values))
-        with _printing_warnings():
-            async for record in found:
-                if not wanted.is_active or await wanted.select(client._require_open_cluster(), [record]):
-                    batch.append(record)
-                if len(batch) in (_WRITE_BATCH_RECORDS, writer.remaining):
-                    await writer.write(batch)
-                    batch = []
-                if writer.remaining == 0:
-                    return
-        await writer.write(batch)
+        if writer.remaining != 0:
+            with _printing_warnings():
+                await writer.write_all(_matches(client, where, [tp for tp in tps if tp.topic == topic], wanted))
+
+
+async def _matches(
+    client: Client, where: Where, tps: Sequence[TopicPartition], wanted: RecordFilter
+) -> AsyncIterator[ConsumerRecord]:
+    from flyq.client.consumer.lookup import build_query, look_up
+
+    cluster, topic = client._require_open_cluster(), tps[0].topic
+    values = [each for each in (where.value, where.data) if each is not None]
+    if where.field != "key":
+        await _warn_of_schemas(client, where, tps, {None})
+    elif where.value is not None and not wanted.has_raw_keys and (where.value or not where.prefix):
+        encoded = await _encoded_keys(client, topic, where.value, prefix=where.prefix)
+        if where.data is None:
+            await _warn_of_schemas(client, where, tps, {None, *map(schema_id, encoded)})
+        values += encoded
+    first, *others = dict.fromkeys(values)
+    query = build_query(
+        where.field,
+        first,
+        prefix=where.prefix,
+        newest_first=where.newest_first,
+        limit=None,
+        start=None,
+        max_decompressed_bytes=ConsumerSettings().max_decompressed_bytes,
+        isolation_level=where.isolation_level,
+    )
+    async for record in look_up(cluster, topic, query, [tp.partition for tp in tps], others):
+        if not wanted.is_active or await wanted.select(cluster, [record]):
+            yield record

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING
 
 from flyq.cli.common.output import note
@@ -15,6 +15,8 @@ from flyq.model.ids import TopicPartition
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
+
+_BLOCK_RECORDS = 500
 
 
 class RecordWriter:
@@ -48,6 +50,18 @@ class RecordWriter:
             return
         size = sum([len(record.value or b"") for record in records]) if self._counter.is_shown else 0
         await self._print(block, len(records), size)
+
+    async def write_all(self, records: AsyncIterator[ConsumerRecord]) -> None:
+        """Print records in blocks, until the limit is reached."""
+        block: list[ConsumerRecord] = []
+        async for record in records:
+            block.append(record)
+            if len(block) in (_BLOCK_RECORDS, self.remaining):
+                await self.write(block)
+                block = []
+            if self.remaining == 0:
+                return
+        await self.write(block)
 
     async def _write_each(self, records: Sequence[ConsumerRecord]) -> None:
         await self._printer.prepare(self._client, records)

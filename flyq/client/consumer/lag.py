@@ -160,7 +160,7 @@ class _LagQuery:
             )
             for leader in leaders
         ]
-        request = FetchRequest(parts, 0, 1, _MAX_RESPONSE_BYTES if self._with_timestamps else 1)
+        request = FetchRequest(parts, 0, 1, _MAX_RESPONSE_BYTES if self._with_timestamps else 1, monitoring=True)
         request.read_uncommitted = self._read_uncommitted
         response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
         self.fetched_bytes += len(payload)

@@ -128,10 +128,31 @@ class _PartitionMatches(Stream):
         return found
 
 
+class _AnyValue(Stream):
+    """The records of one partition that match any of several values, in the order of their offsets."""
+
+    def __init__(self, parts: Sequence[_PartitionMatches], *, newest_first: bool) -> None:
+        super().__init__(parts[0].tp)
+        self.parts = parts
+        self._first = max if newest_first else min
+
+    def advance(self) -> None:
+        """Take the next record from the parts, none of which may need a fetch."""
+        heads = [part.head for part in self.parts if part.head is not None]
+        self.head = self._first(heads, key=attrgetter("offset"), default=None)
+        for part in self.parts:
+            if part.head is not None and self.head is not None and part.head.offset == self.head.offset:
+                part.head = next(part.rest, None)
+
+
 async def look_up(
-    cluster: Cluster, topic: str, query: LookupQuery, partitions: Iterable[int] | None = None
+    cluster: Cluster,
+    topic: str,
+    query: LookupQuery,
+    partitions: Iterable[int] | None = None,
+    other_values: Sequence[bytes] = (),
 ) -> AsyncIterator[ConsumerRecord]:
-    """Yield the matching records, merged by timestamp across partitions.
+    """Yield the records that match the query's value or one of the others, merged by timestamp across partitions.
 
     Raises `UnknownIndex`, `UnknownTopic`, `UnknownPartition`, `CorruptBatch`, or any error that retries do not resolve.
     """
@@ -141,10 +162,11 @@ async def look_up(
         if not 0 <= number < count:
             raise UnknownPartition(f"topic {topic} has partitions 0 to {count - 1}, not {number}")
     settings = ConsumerSettings(max_decompressed_bytes=query.max_decompressed_bytes)
-    streams = [_PartitionMatches(TopicPartition(topic, number), query, settings) for number in numbers]
+    queries = [query, *(msgspec.structs.replace(query, value=value) for value in other_values)]
+    parts = [[_PartitionMatches(TopicPartition(topic, number), it, settings) for it in queries] for number in numbers]
     has_warned = False
 
-    async def fill(waiting: Sequence[_PartitionMatches]) -> None:
+    async def fill(waiting: Sequence[_PartitionMatches], query: LookupQuery = query) -> None:
         nonlocal has_warned
         await _fill(cluster, query, waiting)
         # Warn now, because the caller may never reach the end.
@@ -152,7 +174,18 @@ async def look_up(
             has_warned = True
             log.warning("the lookup by %s may miss records: %s", query.field, omission)
 
-    async for record in merged(streams, fill, query.limit, newest_first=query.newest_first):
+    async def fill_any(waiting: Sequence[_AnyValue]) -> None:
+        for index, each in enumerate(queries):
+            await fill([stream.parts[index] for stream in waiting], each)
+        for stream in waiting:
+            stream.advance()
+
+    if other_values:
+        streams = [_AnyValue(each, newest_first=query.newest_first) for each in parts]
+        records = merged(streams, fill_any, query.limit, newest_first=query.newest_first)
+    else:
+        records = merged([each[0] for each in parts], fill, query.limit, newest_first=query.newest_first)
+    async for record in records:
         yield record
 
 

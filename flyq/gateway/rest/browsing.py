@@ -11,15 +11,15 @@ import msgspec
 from flyq.gateway.query import hex_bytes
 from flyq.gateway.rest.decoding import Decoding
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import InvalidRequest
+from flyq.model.errors import InvalidRequest, UsageError
 from flyq.model.limits import MAX_LOOKUP_VALUE, MIB
 from flyq.records.decoding.ranges import open_range
 from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import BatchHeader, check_batch, iter_headers
 from flyq.records.json_form import json_bytes
 from flyq.records.message import StoredRecord
-from flyq.records.text_search import contains, field_equals, has_header, is_literal
-from flyq.registry.copies import is_key
+from flyq.registry.field_condition import FieldCondition
+from flyq.registry.record_filter import Filter, Term
 from flyq.schema.framing import HEADER_NAMES
 
 PAGE_BYTES = 4 * MIB
@@ -32,94 +32,27 @@ _SCHEMA_WORK_FACTOR, _SCHEMA_WORK_PER_RECORD = 8, 1024
 """Decoding with a schema is slow, so a searched record counts as this many more of the `DECODED_BYTES`."""
 
 
-class Filter(NamedTuple):
-    """Selects records by key, by header name (and optionally value), and by a substring of the value.
+def filter_of(query: Mapping[str, str]) -> Filter:
+    """Parse `key`, `header` (`NAME` or `NAME=VALUE`), `value`, their `_hex` forms, and `field`.
 
-    Each tuple has alternatives, of which one must match. An empty one matches every record. `key_text` and
-    `value_text` are the alternatives that may also match a field that is decoded with its schema.
+    Raises `InvalidRequest`.
     """
-
-    keys: tuple[bytes, ...] = ()
-    header: str = ""
-    header_values: tuple[bytes, ...] = ()
-    values: tuple[bytes, ...] = ()
-    key_text: bytes | None = None
-    value_text: bytes | None = None
-
-    @classmethod
-    def of(cls, query: Mapping[str, str], *, decodes: bool = False) -> Filter:
-        """Parse the query parameters `key`, `header` (`NAME` or `NAME=VALUE`) and `value`, and their `_hex` forms.
-
-        Raises `InvalidRequest`.
-        """
-        for name in ("key", "header", "value"):
-            if len(query.get(name, "")) > MAX_LOOKUP_VALUE:
-                raise InvalidRequest(f"`{name}` is longer than {MAX_LOOKUP_VALUE} characters")
-        name, equals, value = query.get("header", "").partition("=")
-        if "header_hex" in query and not name:
-            raise InvalidRequest("`header_hex` is a header's value, so it needs the name in `header`")
-        return cls(
-            _alternatives(query.get("key"), hex_bytes(query, "key_hex")),
-            name,
-            _alternatives(value if name and equals else None, hex_bytes(query, "header_hex")),
-            _alternatives(query.get("value") or None, hex_bytes(query, "value_hex") or None),
-            _bytes(query["key"]) if decodes and "key" in query else None,
-            _bytes(query["value"]) if decodes and query.get("value") else None,
-        )
-
-    @property
-    def is_set(self) -> bool:
-        """Whether there is any condition."""
-        return self != Filter()
-
-    @property
-    def fields(self) -> list[str]:
-        """The fields whose conditions apply to their decoded form."""
-        return [name for name, text in (("key", self.key_text), ("value", self.value_text)) if text is not None]
-
-    @property
-    def required_bytes(self) -> list[bytes]:
-        """Strings that every record contains for which `matches` is true."""
-        certain = [each[0] for each in (self.keys, self.values, self.header_values) if len(each) == 1]
-        return [each for each in (*certain, _bytes(self.header)) if each and is_literal(each)]
-
-    def matches(self, record: StoredRecord) -> bool:
-        """Return whether the record matches as it is stored."""
-        return self._has_key(record) and self._has_value(record) and self._has_header(record)
-
-    def match_decoded(self, record: StoredRecord, decoding: Decoding) -> bool | str:
-        """Like `matches`, also for decoded fields. If the answer depends on one that cannot be decoded, return why."""
-        if not self._has_header(record):
-            return False
-        doubt = ""
-        for name, text, is_found in (
-            ("key", self.key_text, self._has_key),
-            ("value", self.value_text, self._has_value),
-        ):
-            if is_found(record):
-                continue
-            if text is None or (decoded := decoding.field(record, name)) is None:
-                return False
-            if decoded.error:
-                doubt = doubt or decoded.error
-            elif not (is_key(decoded.json, text) if name == "key" else _is_in_json(decoded.json, text)):
-                return False
-        return doubt or True
-
-    def _has_key(self, record: StoredRecord) -> bool:
-        return not self.keys or any(field_equals(record.key, key) for key in self.keys)
-
-    def _has_value(self, record: StoredRecord) -> bool:
-        return not self.values or any(contains(full_bytes(record.value or b""), value) for value in self.values)
-
-    def _has_header(self, record: StoredRecord) -> bool:
-        header_values = self.header_values or (None,)
-        return not self.header or any(has_header(record.headers, self.header, value) for value in header_values)
-
-
-def _is_in_json(json: bytes, text: bytes) -> bool:
-    """Decoded JSON has no space after a field's name, but people type one, and the dashboard shows one."""
-    return contains(json, text) or (b'": ' in text and contains(json, text.strip().replace(b'": ', b'":')))
+    for name in ("key", "header", "value", "field"):
+        if len(query.get(name, "")) > MAX_LOOKUP_VALUE:
+            raise InvalidRequest(f"`{name}` is longer than {MAX_LOOKUP_VALUE} characters")
+    name, equals, value = query.get("header", "").partition("=")
+    if "header_hex" in query and not name:
+        raise InvalidRequest("`header_hex` is a header's value, so it needs the name in `header`")
+    try:
+        conditions = [FieldCondition(query["field"])] if query.get("field") else []
+    except UsageError as error:
+        raise InvalidRequest(f"`field`: {error.message}") from None
+    return Filter(
+        _term(query.get("key"), hex_bytes(query, "key_hex")),
+        [(name, _term(value if equals else None, hex_bytes(query, "header_hex")))] if name else [],
+        _term(query.get("value"), hex_bytes(query, "value_hex")),
+        conditions,
+    )
 
 
 class PageRequest(NamedTuple):
@@ -163,7 +96,7 @@ def fill_page(data: Buffer, page: Page, request: PageRequest, end: int, cutoff: 
     records, next_offset, size = list(page.records), page.next, page.size
     backwards, direction, decoded = request.backwards, request.direction, 0
     is_filtered, required = request.filter.is_set, request.filter.required_bytes
-    searched = request.filter.fields
+    searched = request.filter.decoded_names
     undecoded, reason, schema_work = list(page.undecoded), page.reason, 0
 
     def ending_at(offset: int) -> tuple[Page, int]:
@@ -173,19 +106,20 @@ def fill_page(data: Buffer, page: Page, request: PageRequest, end: int, cutoff: 
         batch = memoryview(data)[position : position + header.size]
         offsets = range(end, next_offset) if backwards else range(next_offset, end)
         search = request.decoding if searched and _may_be_framed(batch, header) else None
+        is_judged = search is not None or bool(request.filter.conditions)
         containing = required if search is None else ()
         with open_range(batch, header, offsets, backwards=backwards, containing=containing) as (found, batch_size):
             decoded += batch_size
-            candidates = filter(request.filter.matches, found) if is_filtered and search is None else found
+            candidates = filter(request.filter.matches, found) if is_filtered and not is_judged else found
             if request.decoding is not None and header.record_count > 1:
                 candidates = request.decoding.ahead_of(candidates, _FIELDS if search is None else searched)
             for record in candidates:
-                if search is not None:
+                if is_judged:
                     if schema_work >= DECODED_BYTES:
                         return ending_at(record.offset + backwards)
                     length = len(record.key or b"") + len(record.value or b"")
                     schema_work += _SCHEMA_WORK_PER_RECORD + _SCHEMA_WORK_FACTOR * length
-                    if (verdict := request.filter.match_decoded(record, search)) is not True:
+                    if (verdict := request.filter.judge(record, search)) is not True:
                         if verdict:
                             undecoded.append(record.offset)
                             reason = reason or verdict
@@ -295,9 +229,5 @@ def json_size(record: dict[str, Any]) -> int:
     return len(msgspec.json.encode(record))
 
 
-def _alternatives(text: str | None, data: bytes | None) -> tuple[bytes, ...]:
-    return tuple(each for each in (None if text is None else _bytes(text), data) if each is not None)
-
-
-def _bytes(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")
+def _term(text: str | None, data: bytes | None) -> Term:
+    return Term(None if text is None else text.encode("utf-8", "surrogateescape"), data)

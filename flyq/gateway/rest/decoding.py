@@ -12,30 +12,22 @@ from aiohttp import web
 
 from flyq.gateway.query import flag
 from flyq.gateway.upgrade import peer_of
+from flyq.model.dead_letters import ORIGIN_HEADERS
 from flyq.model.errors import FlyqError, InvalidSchema, NotRegistered
-from flyq.model.limits import MIB
 from flyq.model.request import Peer
 from flyq.records.decoding import budget
 from flyq.records.message import StoredRecord
 from flyq.registry.conversion import AHEAD_RECORDS, ATTEMPTS, Unprepared
-from flyq.registry.copies import fingerprint
+from flyq.registry.copies import FIELDS, fingerprint
 from flyq.registry.decoder import FieldReader, RecordDecoder, prefix_of, schema_name
+from flyq.registry.record_filter import MAX_DECODED_BYTES, Decoded, Record
 from flyq.registry.records import Version
 from flyq.schema.framing import schema_id
 
-_MAX_DECODED_BYTES = MIB
 _FIRST_AHEAD_RECORDS = 16
 """A page may need only a few records of each partition."""
 
 _T = TypeVar("_T")
-
-
-class Decoded(NamedTuple):
-    """A framed key or value as JSON text, or else the `error` that prevents that."""
-
-    schema_id: int | None
-    json: bytes = b""
-    error: str = ""
 
 
 class Schemas(NamedTuple):
@@ -49,7 +41,7 @@ class Schemas(NamedTuple):
         if flag(request.query, "raw") or not self.decoder.registry.exists:
             return None
         peer = peer_of(request)
-        return Decoding(self.decoder, lambda subject: self.may_describe(peer, subject))
+        return Decoding(self.decoder, lambda subject: self.may_describe(peer, subject), request.match_info["name"])
 
 
 NO_SCHEMAS = Schemas(RecordDecoder(), lambda peer, subject: False)
@@ -58,9 +50,11 @@ NO_SCHEMAS = Schemas(RecordDecoder(), lambda peer, subject: False)
 class Decoding:
     """Decodes the records of one request, in one thread at a time."""
 
-    def __init__(self, decoder: RecordDecoder, is_visible: Callable[[str], bool]) -> None:
+    def __init__(self, decoder: RecordDecoder, is_visible: Callable[[str], bool], topic: str) -> None:
+        """Call it on the event loop, which changes the subjects."""
+        self._with_subject = _fields_with_subjects(decoder.registry.state.subjects, topic)
         self._decoder = decoder
-        self._reader = FieldReader(decoder, _MAX_DECODED_BYTES)
+        self._reader = FieldReader(decoder, MAX_DECODED_BYTES)
         self._is_visible = is_visible
         self._unknown: set[bytes] = set()
         """The prefixes whose schemas the current job has missed."""
@@ -75,7 +69,7 @@ class Decoding:
             yield from group
             count = min(2 * count, AHEAD_RECORDS)
 
-    def field(self, record: StoredRecord, name: str) -> Decoded | None:
+    def field(self, record: Record, name: str) -> Decoded | None:
         """Decode the record's "key" or "value", or return None if that is not framed. Call it only within `run`."""
         data = record.key if name == "key" else record.value
         if data is None or not (prefix := prefix_of(data, record.headers, name)):
@@ -84,11 +78,19 @@ class Decoding:
             text = self._reader.json(data, record.headers, name)
         except NotRegistered as error:
             self._unknown.add(prefix)
+            if not self._outage and not self._expects_schema(record, name, prefix):
+                return None
             lag = f"schema {schema_name(prefix)} is not known yet: {self._outage}"
             return Decoded(schema_id(prefix), error=lag if self._outage else error.message)
         except FlyqError as error:
             return Decoded(schema_id(prefix), error=error.message)
-        return Decoded(schema_id(prefix) or next((it.id for it in self._decoder.uses(prefix)), None), text)
+        number = schema_id(prefix) or next((it.id for it in self._decoder.uses(prefix)), None)
+        return Decoded(number, text, speller=self._reader.speller(prefix))
+
+    def _expects_schema(self, record: Record, name: str, prefix: bytes) -> bool:
+        """Other binary data, such as a 64-bit number, can look as if it began with the id of an unknown schema."""
+        is_letter = any(header in ORIGIN_HEADERS for header, _ in record.headers)
+        return name in self._with_subject or is_letter or schema_id(prefix) is None
 
     async def run(self, work: Callable[[], _T]) -> _T:
         """Like `budget.run`, but if `work` has missed a schema, catch up with the registry and run it again."""
@@ -137,13 +139,19 @@ class Decoding:
         return names if use is None else names | {"subject": use.subject, "version": use.version}
 
 
+def _fields_with_subjects(subjects: Iterable[str], topic: str) -> set[str]:
+    """A subject is named after the topic, and either a field or a record's qualified name, which may be for both."""
+    suffixes = {name.removeprefix(f"{topic}-") for name in subjects if name.startswith(f"{topic}-")}
+    return set(FIELDS) if any("." in it and "-" not in it for it in suffixes) else suffixes.intersection(FIELDS)
+
+
 def _take(records: Iterator[StoredRecord], count: int) -> list[StoredRecord]:
     """Return the next `count` records, or fewer large ones."""
     taken, size = [], 0
     for record in records:
         taken.append(record)
         size += len(record.key or b"") + len(record.value or b"")
-        if len(taken) == count or size >= _MAX_DECODED_BYTES:
+        if len(taken) == count or size >= MAX_DECODED_BYTES:
             break
     return taken
 

@@ -1,35 +1,35 @@
-"""`GET /v1/topics/{name}/lookup`: paginated secondary index lookups, in the order of the partitions."""
+"""`GET /v1/topics/{name}/lookup`: paginated secondary index lookups, merged by timestamp."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from functools import partial
-from itertools import chain, takewhile
+from itertools import chain
 from typing import Any
 
 from aiohttp import web
 from msgspec.structs import replace
 
-from flyq.gateway.dispatcher import RequestDispatcher, partition_of, reads_uncommitted
+from flyq.gateway.dispatcher import RequestDispatcher, reads_uncommitted
 from flyq.gateway.query import flag, hex_bytes
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import format_record, json_size
 from flyq.gateway.rest.decoding import Decoding, Schemas, run_decoding
 from flyq.gateway.rest.held_back import held_back
+from flyq.gateway.rest.lookup_merge import FROM_THE_END, Doubt, LookupMerge, Match, Search
+from flyq.gateway.rest.selection import MAX_PAGE_PARTITIONS, Selection
 from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
 from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest
+from flyq.model.errors import CorruptBatch, InvalidRequest, NotLeader
 from flyq.model.index_fields import KEY
-from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_PARTITIONS, MAX_LOOKUP_VALUE, MIB
+from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
 from flyq.model.messages.core import TopicInfo
 from flyq.model.messages.lookup import (
     DEFAULT_START,
-    SEARCH_COMPLETE,
     TOO_OLD_TO_DECODE,
     LookupPartition,
     LookupRequest,
@@ -41,18 +41,19 @@ from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import ALL_FORMATS, iter_headers
 from flyq.records.message import StoredRecord
 from flyq.registry.catalog import BrokerCatalog
-from flyq.registry.writing import stored_keys
+from flyq.registry.writing import searched_keys
 
 _PAGE_SECONDS = 2.0
 """After this time, a partial page is returned with a cursor."""
 _PAGE_BYTES = 8 * MIB
-"""The size limit of a page's JSON. The last record may exceed it."""
+"""The size limit of a page's JSON, which its last record may exceed. About as much may wait to be merged."""
 _TRUNCATED_FIELD_BYTES = MIB
 """If a record from a compressed batch would alone exceed a page, its fields are truncated to this size."""
 _CONTROL_CHARACTERS = bytes(range(32))
 _MAX_CONCURRENT_LOOKUPS = 4
-_AS_GIVEN = 0
-"""In place of a schema's id, for the value that is not encoded."""
+_LIMIT_GROWTH = 4
+_CURSOR_MARK = "t"
+"""A broker of the previous release, which searches one partition after another, has other cursors."""
 
 
 class RestLookup:
@@ -69,92 +70,59 @@ class RestLookup:
     async def find(self, request: web.Request) -> web.Response:
         """Return a page of matches.
 
-        Query: `field`, `value` or `value_hex`, `prefix=1`, `order=newest|oldest`, `limit`, `partition`, `cursor`,
+        Query: `field`, `value`, `value_hex`, `prefix=1`, `order=newest|oldest`, `limit`, `partition=N,N`, `cursor`,
         `isolation_level`, `raw=1` and `partial=1`, which lists the partitions that cannot be searched in `unavailable`,
         and those that were searched only up to an open transaction in `held_back`.
         """
         query = request.query
         topic = await self._dispatch.topic(request)
-        template, selected = _parse_query(query), query.get("partition")
+        template, count = _parse_query(query), len(topic.partitions)
         template.read_uncommitted = reads_uncommitted(request)
-        unavailable = Unavailable(partial=flag(query, "partial"))
-        partition_ids = [part.partition for part in topic.partitions]
-        if selected is not None:
-            partition_ids = [partition_of(selected, topic.name, len(partition_ids))]
+        cursor = query.get("cursor", "")
+        if cursor and not cursor.startswith(_CURSOR_MARK):
+            raise InvalidRequest("`cursor` must come from the previous response")
+        selection = Selection.of({"cursor": cursor[1:], "partition": query.get("partition", "")}, topic.name, count, 0)
         values = await self._values(request, topic.name, template)
-        ids = list(values)
-        position, start, turn = _cursor(query.get("cursor", ""), partition_ids, ids)
-        first_position, loop = position, asyncio.get_running_loop()
-        limit, deadline = template.limit, loop.time() + _PAGE_SECONDS
-        records: list[dict[str, Any]] = []
-        bytes_left, decoding = _PAGE_BYTES, self._schemas.decoding_for(request)
-        probe = _Probe(
-            self._dispatch, self._queue, request, topic, template, values, partial(self._undecoded, template)
-        )
-        while position < len(partition_ids):
-            template.partitions = [LookupPartition(topic.topic_id, partition_ids[position], start)]
-            template.value, template.limit = values[ids[turn]], limit - len(records)
-            async with self._queue.turn(peer_of(request)):
-                found, payload = await self._dispatch(request, apis.LOOKUP, template)
-                result = found.partitions[0]
-                if not unavailable.succeeded(partition_ids[position], result):
-                    result = LookupResult(next=SEARCH_COMPLETE)
-                elif undecoded := self._undecoded(template, result):
-                    unavailable.add_undecoded(partition_ids[position], *undecoded)
-                matches, bytes_left = await _format_matches(result.offsets, payload, bytes_left, decoding)
-            records += [{"topic": topic.name, "partition": partition_ids[position], **record} for record in matches]
-            if len(matches) < len(result.offsets):
-                # Continue at the first match that did not fit. In a newest-first search, `start` is exclusive.
-                start = result.offsets[len(matches)] + int(template.newest_first)
+        page = _Page(self._dispatch, self._queue, request, topic, template, self._schemas)
+        searched: list[int] = []
+        while True:
+            positions = await page.fill(selection, values)
+            searched += selection.partitions
+            is_complete = not positions and selection.next_partition in (None, count)
+            cursor = "" if is_complete else selection.cursor(positions, finished=not positions)
+            if is_complete or positions or page.is_full or page.is_late:
                 break
-            if result.next == SEARCH_COMPLETE:
-                start, turn = DEFAULT_START, (turn + 1) % len(ids)
-                position += turn == 0
-                if turn == 0 and not matches and loop.time() < deadline:  # a rare value is absent from most partitions
-                    position += await probe.count_without_match(partition_ids[position:], deadline)
-            else:
-                start = result.next
-            if len(records) >= limit or bytes_left <= 0 or loop.time() >= deadline:
-                break
-        if decoding is not None:
-            decoding.name_schemas(records, topic.name)
-        suffix = f":{ids[turn]}" if ids[turn] != _AS_GIVEN else ""
-        cursor = f"{partition_ids[position]}:{start}{suffix}" if position < len(partition_ids) else ""
-        document = {"records": records, "cursor": cursor, **unavailable.fields(partition_count=len(topic.partitions))}
+            selection = Selection.of({"cursor": cursor}, topic.name, count, 0)
+        if page.decoding is not None:
+            page.decoding.name_schemas(page.records, topic.name)
+        document = {"records": page.records, "cursor": cursor and _CURSOR_MARK + cursor}
+        document |= page.unavailable.fields(partition_count=count)
         if flag(query, "partial") and not template.read_uncommitted:
-            finished = (it for it in partition_ids[first_position:position] if it not in unavailable)
-            document |= await held_back(self._dispatch, request, topic.topic_id, finished)
+            available = (it for it in searched if it not in page.unavailable)
+            document |= await held_back(self._dispatch, request, topic.topic_id, available)
         return json_response(document)
 
-    async def _values(self, request: web.Request, topic: str, query: LookupRequest) -> dict[int, bytes]:
-        """Return the bytes to look up, in order. A key has other bytes in each version of its subject, by id."""
-        as_given, decoder = {_AS_GIVEN: query.value}, self._schemas.decoder
+    async def _values(self, request: web.Request, topic: str, query: LookupRequest) -> list[bytes]:
+        """Return the bytes to look up. A key has other bytes in each version of its subject."""
+        binary, decoder = hex_bytes(request.query, "value_hex"), self._schemas.decoder
+        values = [query.value] if binary is None else [query.value, binary]
         is_text = "value" in request.query and not flag(request.query, "raw")
-        if query.field.strip() != KEY or not is_text or (query.prefix and not query.value):
-            return as_given
-        await decoder.update_subjects()
-        catalog = BrokerCatalog(decoder)
-        if not (subject := catalog.subject(topic, "key")).ids:
-            return as_given
-        if query.prefix:
-            raise InvalidRequest(
-                f"keys with the schema of {subject.name} cannot be found by a prefix; give the whole key, or pass "
-                "`raw=1` to compare stored bytes"
-            )
-        async with self._queue.turn(peer_of(request)):
-            values = await asyncio.to_thread(stored_keys, catalog, subject, query.value) | as_given
-        return values if query.newest_first else dict(reversed(values.items()))
-
-    def _undecoded(self, query: LookupRequest, result: LookupResult) -> tuple[int | None, int | None, str] | None:
-        """Return the number of records that the leader has not decoded, and the offset and error of the first."""
-        if (found := result.undecoded) is not None:
-            return (found.records, found.offset, found.reason) if found.records else None
-        is_incomplete = decodes_values(query.field) and self._schemas.decoder.registry.exists
-        return (None, None, TOO_OLD_TO_DECODE) if is_incomplete else None
+        if query.field.strip() == KEY and is_text and (query.value or not query.prefix):
+            await decoder.update_subjects()
+            catalog = BrokerCatalog(decoder)
+            if (subject := catalog.subject(topic, "key")).ids:
+                if query.prefix:
+                    raise InvalidRequest(
+                        f"keys with the schema of {subject.name} cannot be found by a prefix; give the whole key, or "
+                        "pass `raw=1` to compare stored bytes"
+                    )
+                async with self._queue.turn(peer_of(request)):
+                    values += await asyncio.to_thread(searched_keys, catalog, subject, query.value)
+        return list(dict.fromkeys(values))
 
 
-class _Probe:
-    """Finds the partitions that need no search of their own, with one request to each leader."""
+class _Page:
+    """Asks the leaders for as many matches as the merge of one page needs."""
 
     def __init__(
         self,
@@ -163,44 +131,108 @@ class _Probe:
         request: web.Request,
         topic: TopicInfo,
         query: LookupRequest,
-        values: dict[int, bytes],
-        undecoded: Callable[[LookupResult], object],
+        schemas: Schemas,
     ) -> None:
-        self._undecoded = undecoded
-        self._dispatch = dispatch
-        self._queue = queue
-        self._request = request
-        self._topic = topic
-        self._query = query
-        self._values = values
-        self._has_no_match: dict[int, bool] = {}
+        self._dispatch, self._queue, self._request, self._topic, self._query = dispatch, queue, request, topic, query
+        self._may_miss_schemas = decodes_values(query.field) and schemas.decoder.registry.exists
+        self._deadline = asyncio.get_running_loop().time() + _PAGE_SECONDS
+        self._size = 0
+        self.decoding = schemas.decoding_for(request)
+        self.unavailable = Unavailable(partial=flag(request.query, "partial"))
+        self.records: list[dict[str, Any]] = []
 
-    async def count_without_match(self, partitions: list[int], deadline: float) -> int:
-        """Return how many of the first `partitions` are known to have no match by the event loop time `deadline`."""
-        if partitions and partitions[0] not in self._has_no_match:
-            by_leader: dict[int | None, list[LookupPartition]] = defaultdict(list)
-            for partition in partitions[:MAX_LOOKUP_PARTITIONS]:
-                self._has_no_match[partition] = False
-                leader = self._topic.partitions[partition].leader
-                by_leader[leader].append(LookupPartition(self._topic.topic_id, partition))
-            with suppress(TimeoutError):  # a leader that hangs must not delay the partitions before its own
-                async with asyncio.timeout_at(deadline), self._queue.turn(peer_of(self._request)):
-                    await asyncio.gather(*map(self._ask, by_leader.values()))
-        return sum(1 for _ in takewhile(self._has_no_match.get, partitions))
+    @property
+    def is_full(self) -> bool:
+        return len(self.records) >= self._query.limit or self._size >= _PAGE_BYTES
 
-    async def _ask(self, partitions: list[LookupPartition]) -> None:
-        """Ask one leader. An error is left to the partition's own search, as is that of an older broker."""
-        with suppress(FlyqError):
-            without_match = {each.partition for each in partitions}
-            for value in self._values.values():
-                message = replace(self._query, partitions=partitions, value=value, limit=1)
-                found, _ = await self._dispatch(self._request, apis.LOOKUP, message)
-                without_match &= {result.partition for result in found.partitions if not self._needs_search(result)}
-            self._has_no_match.update(dict.fromkeys(without_match, True))
+    @property
+    def is_late(self) -> bool:
+        return asyncio.get_running_loop().time() >= self._deadline
 
-    def _needs_search(self, result: LookupResult) -> bool:
-        is_open = result.error or result.deferred or result.next != SEARCH_COMPLETE
-        return bool(is_open or result.offsets or self._undecoded(result))
+    async def fill(self, selection: Selection, values: Sequence[bytes]) -> dict[int, int]:
+        """Add the matches of these partitions, and return where the unfinished ones continue."""
+        query = self._query
+        starts = selection.offsets or dict.fromkeys(selection.partitions, FROM_THE_END if query.newest_first else 0)
+        merge = LookupMerge(starts, values, query.limit - len(self.records), newest_first=query.newest_first)
+        while not self.is_full:
+            if waiting := [search for search in merge.searches if search.needs_request]:
+                if self.is_late and _has_advanced(merge, starts, waiting):
+                    break
+                for searches in self._by_request(waiting):
+                    await self._ask(merge, searches, values[0])
+            elif (taken := merge.take()) is None:
+                break
+            elif (record := taken[1].record) is not None:
+                self.records.append({"topic": self._topic.name, "partition": taken[0], **record})
+                self._size += taken[1].size
+        for search in merge.searches:
+            self._settle_doubt(merge, search)
+        return merge.positions()
+
+    def _by_request(self, searches: Sequence[Search]) -> list[list[Search]]:
+        """Group the searches that can share a request, because a rare value is absent from most partitions."""
+        groups: dict[object, list[Search]] = defaultdict(list)
+        for search in searches:
+            leader = self._topic.partitions[search.partition].leader
+            groups[search if search.is_alone else (leader, search.value)].append(search)
+        return list(groups.values())
+
+    async def _ask(self, merge: LookupMerge, searches: Sequence[Search], first_value: bytes) -> None:
+        if not (searches := [search for search in searches if search.partition not in self.unavailable]):
+            return
+        parts = [
+            LookupPartition(self._topic.topic_id, it.partition, DEFAULT_START if it.start == FROM_THE_END else it.start)
+            for it in searches
+        ]
+        limit = min(searches[0].limit, self._query.limit - len(self.records))
+        message = replace(self._query, partitions=parts, value=searches[0].value, limit=limit)
+        async with self._queue.turn(peer_of(self._request)):
+            response, payload = await self._dispatch(self._request, apis.LOOKUP, message)
+            rest = memoryview(payload)
+            for search, result in zip(searches, response.partitions, strict=True):
+                batches, rest = rest, rest[result.size :]
+                if result.error == NotLeader.code and len(searches) > 1:
+                    search.is_alone = True
+                elif not self.unavailable.succeeded(search.partition, result):
+                    merge.drop(search.partition)
+                elif not result.deferred:
+                    self._settle_doubt(merge, search)
+                    search.doubt = self._doubt_in(result) if search.value == first_value else None
+                    await self._accept(merge, search, result, batches[: result.size or None])
+
+    async def _accept(self, merge: LookupMerge, search: Search, result: LookupResult, batches: Buffer) -> None:
+        room = _PAGE_BYTES - merge.held_bytes
+        records, _ = await _format_matches(result.offsets, batches, max(room, 1), self.decoding)
+        matches = [Match(record["offset"], record["timestamp"], record, json_size(record)) for record in records]
+        if matches and room <= 0 and not search.is_next and matches[0].size > _PAGE_BYTES // MAX_PAGE_PARTITIONS:
+            matches = [matches[0]._replace(record=None, size=0)]
+        is_whole = len(matches) == len(result.offsets)
+        merge.put(search, matches, result.next if is_whole else merge.start_at(result.offsets[len(matches)]))
+        search.is_next &= not matches
+        search.limit *= _LIMIT_GROWTH
+        if search.doubt is not None and (not is_whole or any(match.record is None for match in matches)):
+            search.doubt = search.doubt._replace(records=None)
+
+    def _doubt_in(self, result: LookupResult) -> Doubt | None:
+        if (found := result.undecoded) is not None:
+            return Doubt(found.records, found.offset, found.reason) if found.records else None
+        return Doubt(None, None, TOO_OLD_TO_DECODE) if self._may_miss_schemas else None
+
+    def _settle_doubt(self, merge: LookupMerge, search: Search) -> None:
+        """Report the undecoded records that the merge has passed. Within a response, their number is unknown."""
+        doubt, search.doubt = search.doubt, None
+        if doubt is None:
+            return
+        if not search.matches:
+            self.unavailable.add_undecoded(search.partition, *doubt)
+        elif doubt.offset is None or merge.has_passed(merge.start_at(search.matches[0].offset), doubt.offset):
+            self.unavailable.add_undecoded(search.partition, None, doubt.offset, doubt.reason)
+
+
+def _has_advanced(merge: LookupMerge, starts: Mapping[int, int], waiting: Sequence[Search]) -> bool:
+    """Return whether a page may end here. Otherwise, the next one would repeat the same requests."""
+    positions = merge.positions()
+    return any(positions.get(search.partition) != starts[search.partition] for search in waiting if not search.is_next)
 
 
 def _parse_query(query: Any) -> LookupRequest:
@@ -211,9 +243,7 @@ def _parse_query(query: Any) -> LookupRequest:
     binary = hex_bytes(query, "value_hex")
     if value is None and binary is None and not prefix:
         raise InvalidRequest("`value` is missing")
-    if value is not None and binary is not None:
-        raise InvalidRequest("a lookup takes either `value` or `value_hex`")
-    data = binary or (value or "").encode("utf-8", "surrogateescape")
+    data = (binary or b"") if value is None else value.encode("utf-8", "surrogateescape")
     if len(data) > MAX_LOOKUP_VALUE:
         raise InvalidRequest(f"`value` has {len(data)} bytes; {MAX_LOOKUP_VALUE} are allowed")
     if order not in ("newest", "oldest"):
@@ -222,21 +252,6 @@ def _parse_query(query: Any) -> LookupRequest:
     if not (limit.isascii() and limit.isdigit() and len(limit) < 6 and 1 <= int(limit) <= MAX_LOOKUP_HITS):
         raise InvalidRequest(f"`limit` must be a number from 1 to {MAX_LOOKUP_HITS}")
     return LookupRequest([], field, data, prefix, order == "newest", int(limit), formats=ALL_FORMATS)
-
-
-def _cursor(text: str, partition_ids: list[int], schema_ids: list[int]) -> tuple[int, int, int]:
-    """Parse a cursor into a position in `partition_ids`, the offset at which to continue, and one in `schema_ids`."""
-    if not text:
-        return 0, DEFAULT_START, 0
-    partition, _, rest = text.partition(":")
-    start, has_schema, schema_id = rest.partition(":")
-    schema_id = schema_id if has_schema else str(_AS_GIVEN)
-    is_known = partition in map(str, partition_ids) and schema_id in map(str, schema_ids)
-    if not is_known or not (start == "-1" or (start.isascii() and start.isdigit())):
-        raise InvalidRequest("`cursor` must come from the previous response")
-    if len(start) > 18:
-        raise InvalidRequest("`cursor` has no valid offset")
-    return partition_ids.index(int(partition)), int(start), schema_ids.index(int(schema_id))
 
 
 async def _format_matches(

@@ -37,8 +37,8 @@ class Unavailable:
                 "offset": offset,
                 "reason": reason,
             }
-        elif records is not None:
-            row["records"] = (row["records"] or 0) + records
+        else:
+            row["records"] = None if None in (records, row["records"]) else row["records"] + records
 
     def succeeded(self, partition: int, result: Result) -> bool:
         """Return whether `result` has no error. An error is passed to `add`."""

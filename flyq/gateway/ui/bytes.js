@@ -26,16 +26,47 @@ export const hexPairs = (bytes) => Array.from(bytes, (byte) => byte.toString(16)
 
 const hexOf = (text) => hexPairs(encoder.encode(text)).replaceAll(" ", "");
 
-/** If typed text could be how the page displays other bytes, return those in hex. Otherwise, return null. */
-export function displayedBytes(text) {
-  if (/^(?:[2-6]\p{AHex}|7[0-9a-e])$/u.test(text.trim())) return null; // that byte is displayed as a character
-  if (/^\p{AHex}{2}( \p{AHex}{2})*$/u.test(text.trim())) return text.replaceAll(" ", "");
-  return storedText(text) === text ? null : hexOf(storedText(text));
+/** Return a field's bytes as text, or null if they are binary. `text_search.py` has the same rule. */
+export function unlessBinary(bytes) {
+  const text = asText(bytes);
+  const controlCharacters = text?.match(/[\u0000-\u0008\u000e-\u001f]/g)?.length ?? 0;
+  return text !== null && controlCharacters <= text.length / 8 ? text : null;
 }
 
-/** If text could be a line of JSON that the page has indented, return it without those spaces, in hex. */
-export function unindentedBytes(text) {
-  return text.includes('": ') ? hexOf(text.trim().replaceAll('": ', '":')) : null;
+/** Whether one byte can be the first of a text. */
+const beginsText = (byte) => (byte > 0x1f && byte < 0x80) || (byte >= 0xc2 && byte <= 0xf4);
+
+/**
+ * If typed text could be how the page displays other bytes, return those in hex. Otherwise, return null. `part` says
+ * how much of a field the text is: "all", its "start", or "any" part.
+ */
+export function displayedBytes(text, part = "all") {
+  if (!/^\p{AHex}{2}( \p{AHex}{2})*$/u.test(text.trim())) {
+    return storedText(text) === text ? null : hexOf(storedText(text));
+  }
+  const bytes = Uint8Array.from(text.trim().split(" "), (pair) => parseInt(pair, 16));
+  const mayBeBinary = {
+    all: unlessBinary(bytes) === null,
+    start: bytes.length > 1 || !beginsText(bytes[0]),
+    // Two digits are a number. As a byte, they would occur in almost any binary value.
+    any: bytes.length > 1 || !/^(?:\d\d|[2-7].)$/.test(text.trim()),
+  }[part];
+  return mayBeBinary ? text.replace(/\s/g, "").toLowerCase() : null;
+}
+
+const STRING = /"(?:[^"\\]|\\["\\/bfnrt]|\\u\p{AHex}{4})*(?:"|(?:\\u?\p{AHex}*)?$)/gu;
+/** Outside strings: a foreign character, a word, and two values without a separator. */
+const NOT_JSON = [
+  /[^\s\w[\]{},:.+-]/,
+  /\b(?!true\b|false\b|null\b|NaN\b|Infinity\b)[A-Za-z_]\w*\W/,
+  /[\w\]}]\s*[[{]|[\]}]\s*\w|\w\s+\w/,
+];
+const EXAMINED_CHARACTERS = 4096;
+
+/** Whether text begins with JSON, which may be truncated. `text_search.py` has the same rule. */
+function startsLikeJson(text) {
+  const outline = text.slice(0, EXAMINED_CHARACTERS).replace(/\u2026$/, "").replace(STRING, " 0 ");
+  return /^\s*[[{"]/.test(text) && !NOT_JSON.some((pattern) => pattern.test(outline));
 }
 
 const ESCAPE = /\\(?:u[dD][89abAB]\p{AHex}{2}\\u[dD][c-fC-F]\p{AHex}{2}|u\p{AHex}{4}|[\\/])/gu;
@@ -44,7 +75,7 @@ const STAYS_ESCAPED = /(?![\u200c\u200d])["\\\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}]/u;
 
 /** Decode the escapes of visible characters in text that starts like JSON. It may be truncated. */
 export function readable(text) {
-  if (!/^\s*[[{"]/.test(text)) return text;
+  if (!startsLikeJson(text)) return text;
   return text.replace(ESCAPE, (escape) => {
     const character = JSON.parse(`"${escape}"`);
     return STAYS_ESCAPED.test(character) ? escape : character;
@@ -99,6 +130,13 @@ export function asHex(bytes, maxBytes = 16 * 1024) {
   }
   if (bytes.length > maxBytes) lines.push(`... ${bytes.length - maxBytes} more bytes`);
   return lines.join("\n");
+}
+
+/** Return the signed number that 4 or 8 bytes stand for in Kafka's serializers, or null for another length. */
+export function asInteger(bytes) {
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+  if (bytes.length === 4) return String(view.getInt32(0));
+  return bytes.length === 8 ? String(view.getBigInt64(0)) : null;
 }
 
 /** Return CBOR diagnostic notation (RFC 8949, section 8), or null unless the bytes are exactly one CBOR item. */
@@ -182,7 +220,7 @@ class Reader {
     }
     if (info === 26) {
       this.take(4);
-      return String(this.view.getFloat32(start));
+      return String(shortestSingle(this.view.getFloat32(start)));
     }
     if (info === 27) {
       this.take(8);
@@ -191,6 +229,11 @@ class Reader {
     throw new RangeError("unexpected break");
   }
 }
+
+/** Return the number with the fewest digits that is the same float of 32 bits. */
+const shortestSingle = (number) =>
+  [6, 7, 8, 9].map((digits) => Number(number.toPrecision(digits))).find((it) => Object.is(Math.fround(it), number)) ??
+    number;
 
 function decodeFloat16(bits) {
   const sign = bits & 0x8000 ? -1 : 1;

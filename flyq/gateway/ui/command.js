@@ -26,6 +26,33 @@ export function flyq(name, topic, options = {}, ...more) {
   return [`flyq ${name}`, ...words].join(" ");
 }
 
+/** Build the command that prints the records of a `Search`, in the same order. */
+export function searchCommand(topic, { request: { parameters, partition }, isLookup, backwards, wanted }) {
+  const given = (name) => parameters.get(name);
+  const named = (name, value) => value !== null && `${name}=${value}`;
+  const where = (value) => {
+    const pattern = parameters.has("prefix") ? `${value}*` : value?.replace(/\*$/, "\\*");
+    return value !== null && named(given("field").replace(":", "."), pattern);
+  };
+  const filters = isLookup ? { "--where": where(given("value")), "--where-hex": where(given("value_hex")) } : {
+    "-o": given("from") !== "start" && given("from"),
+    "--key": given("key"),
+    "--key-hex": given("key_hex"),
+    "--header": given("header"),
+    "--header-hex": named(given("header")?.split("=")[0], given("header_hex")),
+    "--value": given("value"),
+    "--value-hex": given("value_hex"),
+    "--field": given("field"),
+  };
+  return flyq("consume", topic, {
+    "-p": partition,
+    ...filters,
+    "--order": backwards ? "newest" : "oldest",
+    "-n": wanted,
+    "--isolation-level": given("isolation_level"),
+  });
+}
+
 const DEFAULT_HOSTS = ["localhost:7171", "127.0.0.1:7171"];
 
 const bootstrapOption = () => (DEFAULT_HOSTS.includes(location.host) ? [] : [`-b ${quoted(location.host)}`]);

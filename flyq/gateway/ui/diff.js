@@ -3,6 +3,8 @@
 /** The comparison takes time and memory for each pair of lines. Beyond this, the changed part is shown as replaced. */
 const MAX_PAIRS = 4_000_000;
 
+const CONTEXT_LINES = 4;
+
 const marked = (mark, lines) => lines.map((line) => [mark, line]);
 
 /** Return `[mark, line]` for each line of both lists. The mark is "-" for removed, "+" for added, or " ". */
@@ -13,6 +15,18 @@ export function diffLines(before, after) {
   while (start + end < shortest && before.at(-1 - end) === after.at(-1 - end)) end += 1;
   const changed = align(before.slice(start, before.length - end), after.slice(start, after.length - end));
   return [...marked(" ", before.slice(0, start)), ...changed, ...marked(" ", before.slice(before.length - end))];
+}
+
+/** Divide the result of `diffLines` into `{ isFolded, lines }`. Equal lines that are far from a change are folded. */
+export function fold(lines) {
+  const isFar = (index) =>
+    lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).every(([mark]) => mark === " ");
+  const parts = [];
+  lines.forEach((line, index) => {
+    if (parts.at(-1)?.isFolded !== isFar(index)) parts.push({ isFolded: isFar(index), lines: [] });
+    parts.at(-1).lines.push(line);
+  });
+  return parts.map((part) => ({ ...part, isFolded: part.isFolded && part.lines.length > CONTEXT_LINES }));
 }
 
 /** Keep a longest common subsequence. `common[i][j]` is its length for the lines from `i` and from `j` on. */

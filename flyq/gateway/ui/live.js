@@ -2,6 +2,8 @@
 
 /** The broker accepts 8 paths in one stream, and one is the heartbeat. */
 const MAX_STREAMED_PATHS = 7;
+/** The broker and common proxies limit a request line to 8 KiB. */
+const MAX_QUERY_LENGTH = 7000;
 /** Polling costs the broker more than a stream, whose responses are shared. */
 const MIN_FALLBACK_SECONDS = 2;
 /** A stream that stays silent for this long after the request is probably buffered by a proxy. */
@@ -14,6 +16,8 @@ const CHANGE_MS = 120_000;
 export const PATIENCE_MS = 8000;
 /** This path never waits for another broker, so its events show that the stream works. */
 const HEARTBEAT = { path: "/v1/session", handler: () => {}, isPolled: false };
+
+const queryOf = (parts) => String(new URLSearchParams(parts.map(({ path }) => ["path", path])));
 
 export const pause = (ms) =>
   new Promise((resolve) => {
@@ -114,8 +118,13 @@ export class Live {
     if (!this.subscriptions.length || document.hidden) return;
     this.polling = new AbortController();
     const parts = this.subscriptions.map(([path, handler]) => ({ path, handler, isPolled: false }));
-    for (const part of parts.slice(MAX_STREAMED_PATHS)) this.alwaysPoll(part);
-    const streamed = [...parts.slice(0, MAX_STREAMED_PATHS), { ...HEARTBEAT }];
+    const streamed = [];
+    for (const part of parts) {
+      const fits = streamed.length < MAX_STREAMED_PATHS && queryOf([...streamed, part]).length <= MAX_QUERY_LENGTH;
+      if (fits) streamed.push(part);
+      else this.alwaysPoll(part);
+    }
+    streamed.push({ ...HEARTBEAT });
     this.silenceTimer = setTimeout(() => this.startFallback(streamed), FIRST_EVENT_MS);
     this.expectResponse();
     this.connect(streamed, 1000);
@@ -136,8 +145,7 @@ export class Live {
   }
 
   connect(parts, retryMs) {
-    const query = new URLSearchParams(parts.map(({ path }) => ["path", path]));
-    const source = new EventSource(`/v1/live?${query}&every=${this.interval}&confirm=1`);
+    const source = new EventSource(`/v1/live?${queryOf(parts)}&every=${this.interval}&confirm=1`);
     this.source = source;
     let isLive = false;
     parts.forEach((part, index) =>

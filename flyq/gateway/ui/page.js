@@ -6,6 +6,8 @@ import { errorNotice } from "./status.js";
 
 export const HEALTH = "/v1/cluster/health?lag=1&partial=1";
 const RETRY_MS = 2000;
+const FOLLOW_DELAY_MS = 120;
+const DELETIONS = ["UnknownTopic", "UnknownGroup"];
 const NO_CONTROLLER = {
   message: "The cluster has no controller, so the state of its partitions is unknown. " +
     "Leaders and replicas are shown as last recorded.",
@@ -18,12 +20,14 @@ export class Page {
     this.cleanups = [];
     this.live = new Live(onConnectionChange);
     this.node = h("div");
-    this.errors = h("div");
+    this.errors = h("div", { class: "failures" });
     this.hiddenNote = h("div");
     this.failures = new Map();
     /** For each followed path, when its data was last known to be current. */
     this.currentAt = new Map();
     this.answeredAt = null;
+    /** The followed paths whose topic or group does not exist. */
+    this.deleted = new Set();
     this.isStale = false;
     this.isClosed = false;
     /** Called when `isStale` or `knowsPartitions` changes or a path fails, to replace outdated figures. */
@@ -88,6 +92,15 @@ export class Page {
     return input;
   }
 
+  /** Create a checkbox whose state is kept in the URL. */
+  checkbox(name, onChange) {
+    const change = ({ target }) => {
+      this.remember({ [name]: target.checked });
+      onChange();
+    };
+    return h("input", { type: "checkbox", checked: this.query.has(name), on: { change } });
+  }
+
   /** Move the focus to a panel of details. Escape then calls `close`. */
   enterPanel(node, close) {
     node.tabIndex = -1;
@@ -109,6 +122,7 @@ export class Page {
     for (const source of this.failures.keys()) {
       if (typeof source === "string" && !(source in handlers)) this.setFailure(source, null);
     }
+    this.deleted = new Set([...this.deleted].filter((path) => path in handlers));
     const shown = new Set();
     const parts = Object.entries(handlers).map((
       [path, handler],
@@ -117,11 +131,25 @@ export class Page {
     this.live.change(parts, every);
   }
 
+  /** Like `follow`, for the rows on the screen: wait until scrolling pauses, and keep a stream with the same paths. */
+  followSoon(handlers, every = 1) {
+    clearTimeout(this.followTimer);
+    this.followTimer = setTimeout(() => {
+      const paths = Object.keys(handlers);
+      if (paths.join("\n") !== this.followedPaths) this.follow(handlers, every);
+      this.followedPaths = paths.join("\n");
+    }, this.followTimer ? FOLLOW_DELAY_MS : 0);
+  }
+
   /** Pass a response on, or show its error. `shown` has the paths whose data is on the page. */
   dispatch(path, response, handler, shown) {
     if (path === HEALTH) this.health(response, this.path.length > 0);
+    // That a topic or group has been deleted is an answer, and its old data must go.
+    if (this.path.length > 1 && DELETIONS.includes(response.error?.name)) this.deleted.add(path);
+    else if (!response.error) this.deleted.delete(path);
+    this.node.classList.toggle("deleted", this.deleted.size > 0);
     if (response.error) {
-      if (!shown.has(path)) this.currentAt.delete(path);
+      if (!shown.has(path) || this.deleted.has(path)) this.currentAt.delete(path);
       this.setFailure(path, response.error);
       this.onStatusChange();
       return;

@@ -1,6 +1,5 @@
 // The form that searches a topic's records.
-import { displayedBytes, unindentedBytes } from "./bytes.js";
-import { flyq } from "./command.js";
+import { displayedBytes } from "./bytes.js";
 import { h } from "./dom.js";
 import { formatTime, TIME_ZONE } from "./format.js";
 import { Search } from "./search.js";
@@ -35,12 +34,12 @@ function impliedStart(query) {
   return query.has("time") ? "time" : "newest";
 }
 
-/** The search form, and the request and shell command that correspond to it. */
+/** The search form, and the request that corresponds to it. */
 export class QueryForm {
   constructor(topic, query, info) {
-    // A field would drop a link's line breaks. A search accepts their displayed form.
+    // A field would drop a link's line breaks, and a shell its NULs. A search accepts their displayed form.
     const given = (name, value = "") =>
-      (query.get(name) ?? value).replaceAll("\n", "\u240a").replaceAll("\r", "\u240d");
+      (query.get(name) ?? value).replace(/[\0\n\r]/g, (char) => String.fromCharCode(0x2400 + char.charCodeAt(0)));
     const indexNames = info.configs["index.secondary"]?.value ?? "";
     const indexes = indexNames.split(",").map((item) => item.trim()).filter(Boolean);
     const partitions = info.partitions.map((item) => item.partition);
@@ -63,10 +62,11 @@ export class QueryForm {
     this.initialTime = this.time.value;
     this.uncommitted = h("input", { type: "checkbox", checked: query.has("uncommitted") });
     this.index = choice(indexes.map((item) => [item, item]), given("field"));
-    this.found = h("input", { value: given("is"), placeholder: "value or prefix*" });
+    this.found = h("input", { type: "search", value: given("is"), placeholder: "value or prefix*" });
     this.key = h("input", { value: given("key"), placeholder: "any" });
     this.header = h("input", { value: given("header"), placeholder: "name=value" });
-    this.value = h("input", { value: given("value"), placeholder: "any" });
+    this.value = h("input", { type: "search", value: given("value"), placeholder: "any  ( / )" });
+    this.condition = h("input", { value: given("has"), placeholder: "path=value" });
     this.fields = {
       offset: [field("Offset", this.offset)],
       time: [field(`Time in ${TIME_ZONE}`, this.time)],
@@ -76,6 +76,7 @@ export class QueryForm {
       field("Key is", this.key, "wide"),
       field("Header", this.header, "wide"),
       field("Value contains", this.value, "wide"),
+      field("Field", this.condition, "wide"),
     ];
   }
 
@@ -84,7 +85,7 @@ export class QueryForm {
   }
 
   get backwards() {
-    return this.kind === "newest";
+    return this.kind === "newest" || this.kind === "index";
   }
 
   get startMs() {
@@ -102,7 +103,13 @@ export class QueryForm {
     if (absent) return absent;
     if (this.kind === "offset" && !/^\d+$/.test(this.offset.value)) return "Enter an offset of 0 or more.";
     if (this.kind === "time" && !(this.startMs >= 0)) return "Enter a complete date and time, from 1970 on.";
-    const texts = this.kind === "index" ? [this.found] : [this.key, this.header, this.value];
+    const texts = this.kind === "index" ? [this.found] : [this.key, this.header, this.value, this.condition];
+    if (texts.includes(this.header) && this.header.value.startsWith("=")) {
+      return "Enter a header as name or name=value.";
+    }
+    if (texts.includes(this.condition) && !/^$|^[^=]+=/.test(this.condition.value)) {
+      return "Enter a field as path=value, such as customer.id=7.";
+    }
     return texts.some((input) => input.value.includes("\u2026 (cut; "))
       ? "This text was cut for display. Open the record to copy all of it."
       : null;
@@ -149,10 +156,10 @@ export class QueryForm {
   }
 
   /** Return a search for the current values. Later edits of the form do not affect it. */
-  search() {
+  search(wanted = PAGE_SIZE) {
     const path = `/v1/topics/${encodeURIComponent(this.topic)}/${this.kind === "index" ? "lookup" : "records"}`;
     const partition = this.partition.value === "" ? null : Number(this.partition.value);
-    return new Search({ path, parameters: this.parameters(), partition }, this.partitionCount, PAGE_SIZE);
+    return new Search({ path, parameters: this.parameters(), partition }, this.partitionCount, wanted);
   }
 
   parameters() {
@@ -164,7 +171,7 @@ export class QueryForm {
       const prefix = text.endsWith("*") && !text.endsWith("\\*");
       set("field", this.index.value);
       query.set("value", prefix ? text.slice(0, -1) : text.replace(/\\\*$/, "*"));
-      set("value_hex", displayedBytes(query.get("value")));
+      set("value_hex", displayedBytes(query.get("value"), prefix ? "start" : "all"));
       if (prefix) query.set("prefix", "1");
       return query;
     }
@@ -175,57 +182,18 @@ export class QueryForm {
     set("value", this.value.value);
     set("key_hex", displayedBytes(this.key.value));
     set("header_hex", displayedBytes(/^[^=]+=(.*)/.exec(this.header.value)?.[1] ?? ""));
-    // Two digits are a number. As a byte, they would occur in almost any binary value.
-    if (!/^\s*\d\d\s*$/.test(this.value.value)) {
-      set("value_hex", displayedBytes(this.value.value) ?? unindentedBytes(this.value.value));
-    }
+    set("value_hex", displayedBytes(this.value.value, "any"));
+    set("field", this.condition.value);
     if (this.backwards) query.set("backwards", "1");
     else query.set("from", { start: "start", offset: this.offset.value, time: `@${this.startMs}` }[this.kind]);
     return query;
-  }
-
-  /**
-   * Return the command that prints the `shown` records, then notes on how it differs. `ranges` has each partition's
-   * offsets.
-   */
-  command(shown, ranges) {
-    const filters = { "--key": this.key.value, "--header": this.header.value, "--isolation-level": this.isolation };
-    const partition = this.partition.value;
-    if (this.kind === "index") {
-      return [
-        flyq("consume", this.topic, {
-          "-p": partition,
-          "--where": `${this.index.value.replace(":", ".")}=${this.found.value}`,
-          "--order": "newest",
-          "--isolation-level": this.isolation,
-        }),
-      ];
-    }
-    const valueWarning = this.value.value && "The command cannot filter by value; pipe its output to grep. ";
-    if (this.backwards && !valueWarning) {
-      return [flyq("tail", this.topic, { "-n": Math.max(PAGE_SIZE, shown), "-p": partition, ...filters })];
-    }
-    const offset = Number(this.offset.value);
-    const existing = this.kind === "offset" ? ranges.filter((item) => item.low <= offset) : [];
-    const omitsPartitions = existing.length > 0 && existing.length < ranges.length;
-    const start = { offset: existing.length ? offset : "start", time: `@${this.startMs}` }[this.kind] ?? "start";
-    return [
-      flyq("consume", this.topic, {
-        "-p": omitsPartitions ? existing.map((item) => item.partition).join(",") : partition,
-        "-o": start,
-        ...filters,
-        "-e": true,
-      }),
-      valueWarning,
-      omitsPartitions && "Partitions that start after this offset are omitted.",
-    ];
   }
 
   /** Return every parameter of the page's URL. Those that do not apply are empty. */
   urlParameters() {
     const only = (kind, value) => (this.kind === kind ? value : "");
     return {
-      show: this.backwards ? "" : this.kind,
+      show: this.kind === "newest" ? "" : this.kind,
       partition: this.partition.value,
       from: only("offset", this.offset.value),
       time: this.kind === "time" && new Date(this.startMs).toISOString().replace(".000", ""),
@@ -234,6 +202,7 @@ export class QueryForm {
       key: this.key.value,
       header: this.header.value,
       value: this.value.value,
+      has: this.condition.value,
       uncommitted: this.uncommitted.checked,
     };
   }

@@ -1,12 +1,13 @@
 // Record details: key, headers and value.
-import { h, pageUrl, quiet, setChildren } from "./dom.js";
-import { asCbor, asHex, asJson, asText, hexPairs, readable, toBytes } from "./bytes.js";
+import { button, h, pageUrl, quiet, setChildren } from "./dom.js";
+import { asCbor, asHex, asInteger, asJson, asText, hexPairs, readable, toBytes, unlessBinary } from "./bytes.js";
 import { flyq } from "./command.js";
 import { bytes, count, formatTime, plural, TIME_ZONE } from "./format.js";
 import { get } from "./live.js";
 import { definitionList, errorNotice, notice, state } from "./status.js";
 
 const MAX_CHARACTERS = 200_000;
+const CONTEXT_CHARACTERS = 200;
 const ROW_HEX_BYTES = 60;
 const PANEL_HEX_BYTES = 4096;
 const GROUP_HEADERS = ["flyq-group", "__dlq.errors.group"];
@@ -16,9 +17,8 @@ let chosenFormat = "";
 
 /** Return a field as text, or null if it is binary. */
 function textOf(value) {
-  const text = typeof value === "string" ? value : asText(toBytes(value));
-  const controlCharacters = text?.match(/[\u0000-\u0008\u000e-\u001f]/g)?.length ?? 0;
-  return text !== null && controlCharacters <= text.length / 8 ? readable(text) : null;
+  const text = unlessBinary(toBytes(value));
+  return text === null ? null : readable(text);
 }
 
 /** Return a field on one line if it is a CBOR array or map, or else null. */
@@ -52,7 +52,8 @@ export function preview({ value, cut, decoded }) {
 function availableFormats(data) {
   const [json, text, cbor] = [asJson(data), asText(data), asCbor(data)];
   const found = [["Hex", asHex(data)]];
-  if (text !== null) found.unshift(["Text", text]);
+  if (unlessBinary(data) !== null) found.unshift(["Text", text]);
+  else found.push(...[["Integer", asInteger(data)], ["Text", text]].filter(([, form]) => form !== null));
   if (cbor !== null) {
     const isContainer = /^[[{]/.test(cbor) && data[0] > 0x7f;
     if (isContainer) found.unshift(["CBOR", cbor]);
@@ -70,8 +71,31 @@ function schemaText({ schema_id: id, subject, version, error }) {
     : `ID ${id}`;
 }
 
+/** Return the start and end of the searched text, with or without the space after a field's name, or null. */
+function findMatch(text, searched) {
+  const spellings = [searched, searched.trim().replace(/":(?! )/g, '": '), searched.trim().replaceAll('": ', '":')];
+  const found = spellings.find((spelling) => spelling && text.includes(spelling));
+  return found ? [text.indexOf(found), text.indexOf(found) + found.length] : null;
+}
+
+/** Draw text with its first match marked. Of a long text, only a part is drawn until `showAll` is called. */
+function excerpt(text, searched, showAll) {
+  const match = findMatch(text, searched);
+  const limit = showAll ? MAX_CHARACTERS : Infinity;
+  const first = match && match[1] > limit ? Math.max(0, match[0] - CONTEXT_CHARACTERS) : 0;
+  const last = Math.min(text.length, first + limit);
+  const omitted = (total, where) => button({ class: "plain" }, showAll, `... ${count(total)} ${where} characters`);
+  return [
+    first > 0 && [omitted(first, "earlier"), "\n"],
+    match
+      ? [text.slice(first, match[0]), h("mark", {}, text.slice(...match)), text.slice(match[1], last)]
+      : text.slice(first, last),
+    last < text.length && ["\n", omitted(text.length - last, "more")],
+  ];
+}
+
 /** Show a value with one tab per format. `json` is the value as its schema decodes it. */
-function viewer(value, json) {
+function viewer(value, json, searched) {
   if (value === null) return quiet("null (a tombstone in a compacted topic)");
   const found = availableFormats(toBytes(value));
   if (json) found.unshift(["Decoded", asJson(toBytes(json)) ?? json]);
@@ -88,36 +112,31 @@ function viewer(value, json) {
       },
     }, name)
   );
-  function show(name) {
+  function show(name, isWhole = false) {
     const text = (found.find(([format]) => format === name) ?? found[0])[1];
     for (const tab of tabs) tab.setAttribute("aria-selected", String(tab.textContent === name));
     content.className = `content ${name.toLowerCase()}`;
-    setChildren(
-      content,
-      text.length > MAX_CHARACTERS
-        ? `${text.slice(0, MAX_CHARACTERS)}\n... ${count(text.length - MAX_CHARACTERS)} more characters`
-        : text,
-    );
+    setChildren(content, excerpt(text, searched, !isWhole && (() => show(name, true))));
   }
   show(found.some(([name]) => name === chosenFormat) ? chosenFormat : found[0][0]);
   return [h("div", { class: "tabs", role: "tablist", "aria-label": "Value format" }, tabs), content];
 }
 
-async function copy(button, text) {
+async function copy(control, text) {
   try {
     await navigator.clipboard.writeText(text);
-    setChildren(button, "Copied");
+    setChildren(control, "Copied");
   } catch {
-    getSelection().selectAllChildren(button.previousSibling);
-    setChildren(button, "Selected");
+    getSelection().selectAllChildren(control.previousSibling);
+    setChildren(control, "Selected");
   }
-  setTimeout(() => setChildren(button, "Copy"), 1500);
+  setTimeout(() => setChildren(control, "Copy"), 1500);
 }
 
 /** Show a shell command with a Copy button. */
 export function command(text) {
-  const button = h("button", { type: "button", class: "button", on: { click: () => copy(button, text) } }, "Copy");
-  return h("div", { class: "command" }, h("code", {}, text), button);
+  const control = button({ class: "button" }, () => copy(control, text), "Copy");
+  return h("div", { class: "command" }, h("code", {}, text), control);
 }
 
 /** Fetch a whole record. */
@@ -128,6 +147,7 @@ async function loadRecord(topic, partition, offset, isolation) {
     limit: 1,
     dead_letters: 1,
     partial: 1,
+    monitoring: 1,
     isolation_level: isolation || "read_committed",
   });
   const response = await get(`/v1/topics/${encodeURIComponent(topic)}/records?${query}`);
@@ -168,7 +188,7 @@ function cutValueNotice({ value, cut, decoded }) {
   return notice(`The first ${bytes(shown)} are shown; use the command to read the full value.`);
 }
 
-function details(record, commandText) {
+function details(record, commandText, searched) {
   const { key: decodedKey, value: decodedValue } = record.decoded ?? {};
   const cutSizes = new Map(record.cut?.header_values);
   const headers = record.headers.map(([name, value], index) => ({
@@ -210,7 +230,7 @@ function details(record, commandText) {
     record.cut?.headers &&
     notice(`The first ${count(headers.length)} of ${plural(record.cut.headers, "header")} are shown.`),
     cutValueNotice(record),
-    viewer(record.value, decodedValue?.json),
+    viewer(record.value, decodedValue?.json, searched),
     command(commandText),
   ];
 }
@@ -218,8 +238,11 @@ function details(record, commandText) {
 /** Return the record that a page's URL names, as `PARTITION:OFFSET`, or null. */
 export const linkedRecord = (page) => /^\d+:\d+$/.exec(page.query.get("record"))?.[0] ?? null;
 
-/** Create the panel of the record `PARTITION:OFFSET`, which loads it. `isolation` is empty for committed records. */
-export function recordPanel(page, topic, id, close, isolation = "") {
+/**
+ * Create the panel of the record `PARTITION:OFFSET`, which loads it.
+ * `isolation` is empty for committed records, and `searched` is text to mark in the value.
+ */
+export function recordPanel(page, topic, id, close, isolation = "", searched = "") {
   const [partition, offset] = id.split(":").map(Number);
   const content = h("div", {}, notice("Loading"));
   const commandText = flyq("consume", topic, {
@@ -229,9 +252,9 @@ export function recordPanel(page, topic, id, close, isolation = "") {
     "--isolation-level": isolation,
   });
   page.load(() => loadRecord(topic, partition, offset, isolation))
-    .then((record) => details(record, commandText))
+    .then((record) => details(record, commandText, searched))
     .catch(errorNotice)
-    .then((parts) => setChildren(content, parts));
+    .then((parts) => setChildren(content, parts).querySelector("mark")?.scrollIntoView({ block: "nearest" }));
   return h(
     "section",
     { class: "record", "aria-label": "Record" },

@@ -4,48 +4,42 @@ import { get } from "./live.js";
 /** The most partitions that one request for records may select. */
 const PARTITIONS_PER_REQUEST = 64;
 
-/** Partitions that share a cursor. With `partitions` null, it is an index lookup in the whole topic. */
+/** The order of matches, as in the broker and the commands: of equal times, the lower partition comes first. */
+const compare = (a, b) => a.rank - b.rank || a.record.partition - b.record.partition;
+
+export const idOf = (record) => `${record.partition}:${record.offset}`;
+
+/** Partitions that share a cursor. `last` is the last match of its latest response. */
 class Source {
-  constructor(partitions, parameters) {
-    Object.assign(this, {
-      partitions,
-      parameters,
-      cursor: "",
-      requests: 0,
-      more: true,
-      timedOut: false,
-      lastRank: -Infinity,
-    });
+  constructor(partitions) {
+    Object.assign(this, { partitions, cursor: "", requests: 0, more: true, timedOut: false, last: null });
   }
 }
 
 /**
  * The matches of one query, in display order. `request` has the `path` of the route, its `parameters`, and `partition`,
- * which is null for all. A lookup keeps the order of the responses; other records are merged by timestamp.
+ * which is null for all. Partitions are merged by timestamp.
  */
 export class Search {
   constructor(request, partitionCount, wanted) {
     this.request = request;
     this.isLookup = request.path.endsWith("/lookup");
-    this.backwards = request.parameters.has("backwards");
+    this.backwards = this.isLookup || request.parameters.has("backwards");
     this.wanted = wanted;
     this.sources = [];
     this.matches = [];
+    this.kept = [];
     /**
      * For each partition in the search: its offsets, the number that remain (null if unknown), and what could not be
      * read.
      */
     this.states = new Map();
-    if (request.partition !== null) {
-      this.start([request.partition]);
-      return;
-    }
-    if (this.isLookup) this.addSources(null);
-    this.cover(partitionCount);
+    if (request.partition === null) this.cover(partitionCount);
+    else this.start([request.partition]);
   }
 
   get records() {
-    return this.matches.slice(0, this.wanted).map((match) => match.record);
+    return [...this.matches, ...this.kept].sort(compare).slice(0, this.wanted).map((match) => match.record);
   }
 
   get ranges() {
@@ -93,6 +87,17 @@ export class Search {
     return new Search(this.request, this.states.size, this.wanted);
   }
 
+  /** Keep the matches of an earlier search in the partitions that this one has not read as far as it needs. */
+  keepUnread(earlier) {
+    const unread = new Set([
+      ...this.unavailable.map((state) => state.partition),
+      ...this.sources.filter((source) => this.needs(source)).flatMap((source) => source.partitions),
+    ]);
+    const known = new Set(this.matches.map((match) => idOf(match.record)));
+    const missing = ({ record }) => unread.has(record.partition) && !known.has(idOf(record));
+    this.kept = [...earlier.kept, ...earlier.matches].sort(compare).filter(missing).slice(0, this.wanted);
+  }
+
   /** Search the partitions that failed from the beginning again. */
   retry() {
     const failed = new Set(this.unavailable.map((state) => state.partition));
@@ -103,8 +108,7 @@ export class Search {
   /** Include all of the topic's partitions, whose number can grow while the page is open. */
   cover(partitionCount) {
     const added = Array.from({ length: partitionCount - this.states.size }, (_, index) => this.states.size + index);
-    if (this.isLookup) this.reset(added);
-    else this.start(added);
+    this.start(added);
   }
 
   reset(partitions) {
@@ -123,29 +127,21 @@ export class Search {
 
   start(partitions) {
     this.reset(partitions);
-    const size = this.isLookup ? 1 : PARTITIONS_PER_REQUEST;
-    for (let at = 0; at < partitions.length; at += size) this.addSources(partitions.slice(at, at + size));
-  }
-
-  /** A lookup takes one value, so text that could also be displayed bytes needs two. */
-  addSources(partitions) {
-    const { parameters } = this.request;
-    const without = (omitted) => [...parameters].filter(([name]) => name !== omitted);
-    const queries = this.isLookup && parameters.has("value_hex")
-      ? [without("value_hex"), without("value")]
-      : [parameters];
-    this.sources.push(...queries.map((query) => new Source(partitions, query)));
+    for (let at = 0; at < partitions.length; at += PARTITIONS_PER_REQUEST) {
+      this.sources.push(new Source(partitions.slice(at, at + PARTITIONS_PER_REQUEST)));
+    }
   }
 
   needs(source) {
     const last = this.matches[this.wanted - 1];
-    return source.more && (!last || source.timedOut || source.lastRank < last.rank);
+    return source.more && (!last || source.timedOut || !source.last || compare(source.last, last) < 0);
   }
 
   url(source) {
-    const query = new URLSearchParams(source.parameters);
+    const query = new URLSearchParams(this.request.parameters);
     query.set("partial", "1");
-    if (source.partitions) query.set("partition", source.partitions.join(","));
+    query.set("monitoring", "1");
+    query.set("partition", source.partitions.join(","));
     if (source.cursor) query.set("cursor", source.cursor);
     return `${this.request.path}?${query}`;
   }
@@ -160,7 +156,7 @@ export class Search {
     this.noteTransactions(source, response);
     for (const entry of response.undecoded ?? []) {
       const state = this.states.get(entry.partition);
-      if (state.undecoded) state.undecoded.records &&= state.undecoded.records + entry.records;
+      if (state.undecoded) state.undecoded.records &&= entry.records && state.undecoded.records + entry.records;
       else state.undecoded = entry;
     }
     Object.assign(source, {
@@ -170,15 +166,16 @@ export class Search {
       timedOut: response.timed_out,
     });
     // Only the latest response counts: one that timed out may have omitted partitions with earlier records.
-    source.lastRank = -Infinity;
+    source.last = null;
     for (const record of response.records) {
       // A rank never falls within a partition, so its records stay in offset order whatever their timestamps.
       const state = this.states.get(record.partition);
-      state.rank = this.isLookup ? 0 : Math.max(state.rank, this.backwards ? -record.timestamp : record.timestamp);
-      source.lastRank = Math.max(source.lastRank, state.rank);
-      this.matches.push({ record, rank: state.rank });
+      state.rank = Math.max(state.rank, this.backwards ? -record.timestamp : record.timestamp);
+      const match = { record, rank: state.rank };
+      if (!source.last || compare(source.last, match) < 0) source.last = match;
+      this.matches.push(match);
     }
-    this.matches.sort((a, b) => a.rank - b.rank);
+    this.matches.sort(compare);
   }
 
   /** The first response fixes where a backward search ends, and the latest where a forward search does. */
@@ -199,11 +196,11 @@ export class Search {
     }
   }
 
-  /** A lookup searches the partitions in order, and its cursor starts with the current one. */
+  /** A lookup's cursor lists the partitions that are unfinished. */
   advanceLookup(source, { cursor }) {
-    const [first, end] = [parseInt(source.cursor || "0", 10), cursor ? parseInt(cursor, 10) : Infinity];
-    for (const partition of source.partitions ?? this.states.keys()) {
-      if (first <= partition && partition < end) this.states.get(partition).remaining = 0;
+    const unfinished = cursor.match(/\d+(?=:)/g)?.map(Number) ?? [];
+    for (const state of source.partitions.map((partition) => this.states.get(partition))) {
+      if (state.failure === null && !unfinished.includes(state.partition)) state.remaining = 0;
     }
   }
 }

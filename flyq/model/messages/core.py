@@ -381,6 +381,8 @@ class FetchRequest(Message):
     and in `forget` those to remove.
 
     With the client's `rack`, a leader may redirect the client to a follower there, which then serves it (C4, C5).
+
+    A fetch for `monitoring`, such as one that measures a lag, does not count towards the topic's sent bytes.
     """
 
     partitions: Annotated[list[FetchPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
@@ -394,6 +396,7 @@ class FetchRequest(Message):
     session_epoch: Epoch = NO_SESSION
     forget: Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)] = field(default_factory=list)
     rack: Name = ""
+    monitoring: bool = False
 
     @property
     def uses_session(self) -> bool:

@@ -49,6 +49,7 @@ class LookupRequest(Message):
     max_bytes: Annotated[int, Meta(ge=0, le=MAX_LOOKUP_BYTES)] = 1 << 20
     formats: Formats = (3,)  # the batch formats (magic numbers) that the client can read
     read_uncommitted: bool = False
+    monitoring: bool = False  # as in a fetch
 
 
 class Undecoded(Message):

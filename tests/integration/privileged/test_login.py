@@ -29,6 +29,8 @@ SUPPORT_PAGES = {
     "messages/shop.orders": "7 records",
     "groups/shop-billing": "more than 5 minutes behind",
     "schemas": "You see only the subjects that you may describe",
+    "schemas/shop.orders-value": "Version 1 has the ID",
+    "schemas/payroll-value": "no versions, or you may not see them",
     "clients": NO_CLUSTER,
     "dead-letters": NO_CLUSTER,
     "transactions": "No unfinished transactions",
@@ -49,6 +51,7 @@ async def test_logins_and_restricted_users(tmp_path):
             await browser.set_viewport(1280, 900)
             for topic, group in (("shop.orders", "shop-billing"), ("payroll", "salaries")):
                 await client.admin.create_topics({topic: {"num_partitions": 1, "configs": {"retention.ms": -1}}})
+                await client.admin.register_schema(f"{topic}-value", '"string"')
                 async with client.producer() as producer:
                     for _ in range(7):
                         await producer.send(topic, b"v", timestamp=1)
@@ -66,7 +69,9 @@ async def check_monitor(browser, home, login, tmp_path):
     await browser.open(f"{home}activity?q=payroll")
     await log_in(browser, "monitor", "wrong")
     await shows(browser, "is wrong", "[role=alert]")
-    await log_in(browser, "monitor", login.password)
+    await browser.until("document.activeElement.name === 'password'")
+    await browser.type(login.password)  # the user's name is kept
+    await browser.press("Enter")
     await shows(browser, "Activity", "main h1")
     assert await browser.evaluate("location.href") == f"{home}activity?q=payroll"
 

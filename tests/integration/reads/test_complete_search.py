@@ -54,9 +54,12 @@ async def test_binary_and_long_fields(rig):
         "records?header=id=be ef&header_hex=beef": [0, 1],
         "records?value_hex=efbe": [2],
         "lookup?field=key&value_hex=beef&prefix=1": [2, 0],
+        "lookup?field=key&value=be ef&value_hex=beef": [1, 0],
+        "records?value=c3 bc&value_hex=c3bc": [],
+        "records?value_hex=c3bc": [3],
     }.items():
         assert [it["offset"] for it in (await get(f"/v1/topics/t/{query}"))["records"]] == offsets, query
-    for query in ("records?key_hex=d", "records?header_hex=de", "lookup?field=key&value=a&value_hex=61"):
+    for query in ("records?key_hex=d", "records?header_hex=de", "lookup?field=key&value_hex=6"):
         assert "_hex" in (await get(f"/v1/topics/t/{query}"))["error"]["message"]
 
     [record] = (await get("/v1/topics/t/records?from=2&limit=1&cut=300"))["records"]

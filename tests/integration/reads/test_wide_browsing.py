@@ -138,7 +138,7 @@ async def test_an_error_affects_only_its_partition(client: Client) -> None:
     assert [record.timestamp % 100 for record in read_records(payload)] == [1, 4, 5, 8]
 
 
-async def test_http_skips_the_partitions_without_a_match(broker: Broker, client: Client, monkeypatch) -> None:
+async def test_http_searches_many_partitions_with_one_request(broker: Broker, client: Client, monkeypatch) -> None:
     searched, look_up = [], lookups.Lookups.look_up
 
     def counted(self: lookups.Lookups, queries: Any, *arguments: Any) -> Any:
@@ -152,4 +152,4 @@ async def test_http_skips_the_partitions_without_a_match(broker: Broker, client:
         page = await response.json()
     found = [(record["partition"], record["offset"]) for record in page["records"]]
     assert (found, page["cursor"]) == ([(5, 1), (5, 0), (37, 1), (37, 0)], "")
-    assert searched == [1, PARTITIONS - 1, 1, 1, 1, 1]
+    assert searched == [64, PARTITIONS - 64]

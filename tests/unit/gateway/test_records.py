@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq.gateway.rest import browsing, lookup, page_reader
-from flyq.gateway.rest.browsing import Filter, Page, PageRequest, fill_page
+from flyq.gateway.rest.browsing import Page, PageRequest, fill_page, filter_of
 from flyq.gateway.rest.selection import MAX_PAGE_PARTITIONS
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.limits import MIB
@@ -174,7 +174,7 @@ def test_a_search_decodes_only_batches_with_a_framed_record(codec: int) -> None:
         def field(self, record: StoredRecord, name: str) -> None:
             asked.append(record.value)
 
-    request = PageRequest(9, MIB, Filter.of({"value": "needle"}, decodes=True), decoding=Decoding())
+    request = PageRequest(9, MIB, filter_of({"value": "needle"}), decoding=Decoding())
     for values in ([b"a", None, b""], [b"b", None, b"\0\0\0\0\1"]):
         fill_page(encode_batch([1] * 3, None, values, codec=codec), Page([], 0, 0), request, 3)
     assert asked == values
@@ -182,7 +182,7 @@ def test_a_search_decodes_only_batches_with_a_framed_record(codec: int) -> None:
 
 def test_a_filter_sees_all_of_a_large_value() -> None:
     data = encode_batch([1], None, [bytes(3 * MIB - 3) + b"needle"], codec=2)
-    (found,) = fill_page(data, Page([], 0, 0), PageRequest(1, 10, Filter(values=(b"needle",))), 1)[0].records
+    (found,) = fill_page(data, Page([], 0, 0), PageRequest(1, 10, filter_of({"value": "needle"})), 1)[0].records
     assert (found["value"], found["cut"]) == ("\0" * 10, {"value": 3 * MIB + 3})
 
 
@@ -209,7 +209,7 @@ async def test_a_lookup_page_is_bounded_and_continues(server: Any, monkeypatch: 
 
 def test_a_page_of_the_newest_skips_nothing_that_it_had_no_room_for() -> None:
     """All that is looked for lies in one batch, more than a page may have."""
-    data, wanted = batch(0, [b"x"] * 20), PageRequest(3, MIB, Filter(values=(b"x",)), backwards=True)
+    data, wanted = batch(0, [b"x"] * 20), PageRequest(3, MIB, filter_of({"value": "x"}), backwards=True)
     page, seen = Page([], 20, 0), list[int]()
     while page.next > 0:
         page, _ = fill_page(data, Page([], page.next, 0), wanted, 0)
@@ -236,7 +236,7 @@ def test_filters() -> None:
         ({"header": "trace"}, True), ({"header": "trace=1"}, True), ({"header": "trace=2"}, False),
         ({"header": "empty"}, True), ({"header": "empty="}, False), ({"header": "other"}, False),
     ):  # fmt: skip
-        assert Filter.of(query).matches(record) is matches, query
+        assert filter_of(query).matches(record) is matches, query
 
 
 @pytest.mark.parametrize(("byte", "codec", "cut"), [(b"x", 2, False), (b"\0", 0, False), (b"\0", 2, True)])

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from typing import Any
 
 import pytest
 
-from flyq.gateway.rest import records
+from flyq.gateway.rest import lookup, records
 from flyq.gateway.rest.selection import MAX_PAGE_PARTITIONS, Selection
-from flyq.model.errors import FlyqError, NotAuthorized, NotAvailable
+from flyq.model.errors import FlyqError, NotAuthorized, NotAvailable, NotLeader
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
-from flyq.model.messages import core as m
 from flyq.model.messages.lookup import LookupResponse, LookupResult
 from flyq.protocol import apis
 from flyq.protocol.apis import Api
 from flyq.protocol.request import Reply, Request
+from flyq.records.builder import encode_batch
 from tests.support.brokers.gateway_records import START_MS, Log, read, read_all
 
 WIDE = MAX_PAGE_PARTITIONS + 2
@@ -81,12 +80,13 @@ def fail_partition_1(server: Any, api: Api[Any, Any], error: type[FlyqError]) ->
 
     def respond(request: Request[Any]) -> Reply:
         if request.api is apis.LOOKUP:
-            reply = Reply(LookupResponse([LookupResult(offsets=[0])]), log.batches[0])
+            parts, batch = request.message.partitions, log.batches[0][0]
+            results = [LookupResult(offsets=[0], size=len(batch)) for _ in parts]
+            reply = Reply(LookupResponse(results), [batch] * len(parts))
         else:
             reply = log.respond(request)
         if request.api is api:
-            results: list[m.PartitionResult] = reply.message.partitions
-            for query, result in zip(request.message.partitions, results, strict=True):
+            for query, result in zip(request.message.partitions, reply.message.partitions, strict=True):
                 if query.partition == 1:
                     result.error, result.message = error.code, "the reason"
         return reply
@@ -125,19 +125,51 @@ async def test_a_refusal_is_never_a_partial_result(server: Any, api: Api[Any, An
     assert (await server.get(f"/v1/topics/t/{path}partial=1"))[0] == 403
 
 
-async def test_a_leader_that_hangs_does_not_hold_up_a_lookup_page(server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.gateway.rest.lookup._PAGE_SECONDS", 0.05)
+async def test_a_long_lookup_ends_its_page_with_a_cursor(server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lookup, "_PAGE_SECONDS", 0)
     log = Log(server, 3, 1, 1)
 
     def respond(request: Request[Any]) -> Any:
         if request.api is not apis.LOOKUP:
             return log.respond(request)
-        first, *others = request.message.partitions
-        if others:
-            return asyncio.get_running_loop().create_future()
-        return Reply(LookupResponse([LookupResult(next=5) if first.partition else LookupResult()]))
+        parts = request.message.partitions
+        if len(parts) > 1:  # the leader of the last one has changed
+            return Reply(LookupResponse([LookupResult(), LookupResult(next=9), LookupResult(error=NotLeader.code)]))
+        return Reply(LookupResponse([LookupResult(next=5)]))
 
     server.respond = respond
-    status, body = await server.get("/v1/topics/t/lookup?field=key&value=k")
-    assert status == 200
-    assert json.loads(body)["cursor"].startswith("1:")
+    page = json.loads((await server.get("/v1/topics/t/lookup?field=key&value=k&order=oldest"))[1])
+    assert page == {"records": [], "cursor": "t1:9,2:0"}
+    page = json.loads((await server.get("/v1/topics/t/lookup?field=key&value=k&order=oldest&cursor=t2:0"))[1])
+    assert page["cursor"] == "t2:5"
+    assert (await server.get("/v1/topics/t/lookup?field=key&value=k&cursor=2:0"))[0] == 400
+
+
+async def test_a_lookup_does_not_hold_a_large_record_of_each_partition(server: Any, monkeypatch) -> None:
+    monkeypatch.setattr(lookup, "_PAGE_BYTES", 2_000)
+    log, held, put = Log(server, 20, 1, 1), [], lookup.LookupMerge.put
+
+    def measured(merge, *arguments):
+        put(merge, *arguments)
+        held.append(merge.held_bytes)
+
+    def respond(request: Request[Any]) -> Any:
+        if request.api is not apis.LOOKUP:
+            return log.respond(request)
+        batches = [encode_batch([START_MS + it.partition], None, [b"x" * 900]) for it in request.message.partitions]
+        return Reply(LookupResponse([LookupResult(offsets=[0], size=len(batch)) for batch in batches]), batches)
+
+    monkeypatch.setattr(lookup.LookupMerge, "put", measured)
+    server.respond, found, cursor = respond, [], ""
+    while cursor or not found:
+        page = json.loads((await server.get(f"/v1/topics/t/lookup?field=key&value=k&cursor={cursor}"))[1])
+        found, cursor = found + [record["partition"] for record in page["records"]], page["cursor"]
+    assert found == list(range(19, -1, -1)) and max(held) < 4_500
+
+
+async def test_a_reader_is_not_told_that_nothing_was_done(server: Any) -> None:
+    def respond(request: Request[Any]) -> Any:
+        raise NotAvailable("the cluster's metadata cannot be changed now: no controller is available; nothing was done")
+
+    server.respond = respond
+    assert json.loads((await server.get("/v1/topics/t"))[1])["error"]["message"] == "no controller is available"

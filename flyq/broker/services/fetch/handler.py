@@ -93,7 +93,7 @@ class FetchHandler:
         if type(message) is KafkaFetchRequest:
             reader = Reader(message.formats, committed_only, True, message.takes_empty_batch)
         else:
-            reader = Reader(message.formats, committed_only)
+            reader = Reader(message.formats, committed_only, False, True, message.monitoring)
         if message.session_id and message.session_epoch in (NO_SESSION, NEW_SESSION):
             self._sessions.close(request.peer, message.session_id)
         if message.uses_session:

@@ -114,7 +114,7 @@ class FetchSource:
         """Build the reply from another fetch's results, and leave the slots as if they had been read."""
         for slot, result in zip(reported, known.results, strict=True):
             slot.watch()
-            if result.size:
+            if result.size and not slots.reader.monitoring:
                 assert slot.partition is not None
                 self._metrics.topic(slot.partition.topic).sent_bytes.value += result.size
         if slots.location is not None:
@@ -132,7 +132,8 @@ class FetchSource:
         """Build the result of a successful partition read, and update the metrics. See `Reader.aborted_in`."""
         if size:
             self.left_out.remove(fetch_partition)
-            self._metrics.topic(partition.topic).sent_bytes.value += size
+            if not reader.monitoring:
+                self._metrics.topic(partition.topic).sent_bytes.value += size
         stable, watermark = partition.last_stable_offset, partition.high_watermark
         # Positional arguments, for speed. The first three are the error fields.
         result = FetchResult(

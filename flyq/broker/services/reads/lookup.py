@@ -69,7 +69,8 @@ async def lookup(
             results[search.position] = _failure(context, ref, error)
             continue
         result = results[search.position] = _success(ref, matches, message.field)
-        context.metrics.topic(search.partition.topic).sent_bytes.value += result.size
+        if not message.monitoring:
+            context.metrics.topic(search.partition.topic).sent_bytes.value += result.size
         payload += matches.batches
         bytes_left -= result.size
     return Reply(LookupResponse(results), payload)

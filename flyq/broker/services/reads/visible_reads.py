@@ -38,6 +38,8 @@ class Reader(msgspec.Struct, frozen=True, gc=False):
     kafka: bool = False
     takes_empty_batch: bool = True
     """See `KafkaFetchRequest`."""
+    monitoring: bool = False
+    """See `FetchRequest`."""
 
     def end(self, partition: ReadablePartition) -> int:
         """Return the offset below which this client may read (T7)."""

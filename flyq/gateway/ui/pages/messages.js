@@ -1,9 +1,11 @@
 // Browse records by offset, time or index, or follow them live.
+import { searchCommand } from "../command.js";
 import { arrange, button, h, pageUrl, quiet, setChildren } from "../dom.js";
 import { count, formatTime, plural } from "../format.js";
 import { get, pause } from "../live.js";
 import { PAGE_SIZE, QueryForm } from "../query_form.js";
-import { keyText, letterState, linkedRecord, preview, recordPanel } from "../record.js";
+import { command, keyText, letterState, linkedRecord, preview, recordPanel } from "../record.js";
+import { idOf } from "../search.js";
 import { errorNotice, heldBackNotice, notice } from "../status.js";
 import { Table } from "../table.js";
 import { topicPicker } from "./topics.js";
@@ -12,6 +14,8 @@ import { topicPicker } from "./topics.js";
 const SEARCH_MS = 10_000;
 const LIVE_PAUSE_MS = 1000;
 const RETRY_MS = 2000;
+/** A link loads up to this many rows to reach its record. */
+const MAX_LINKED_ROWS = 1000;
 
 /** The title and classes of each column. */
 const HEADINGS = [
@@ -80,7 +84,7 @@ class Records {
       h("td", { class: "value" }, letterState(record), preview(record)),
     );
     line.dataset.version = version(record);
-    line.dataset.at = `${record.partition}:${record.offset}`;
+    line.dataset.at = idOf(record);
     return line;
   }
 
@@ -131,8 +135,8 @@ function outcome(search, suffix) {
   if (!shown) {
     return notice(
       `No matching records${suffix}.`,
-      !search.isLookup && search.request.parameters.has("value") &&
-        " In binary values without a schema, such as CBOR, only the stored bytes were searched.",
+      !search.isLookup && ["value", "field"].some((name) => search.request.parameters.has(name)) &&
+        " Binary values such as CBOR were not decoded, unless this cluster's registry has their schema.",
     );
   }
   return quiet(plural(shown, "record"), suffix || (!search.hasMore && " (end of results)"));
@@ -159,6 +163,13 @@ function undecodedNotice(topic, { undecoded }) {
     : "some records";
   const text = `The fields of ${total} could not be searched. `;
   return h("p", { class: "notice access" }, text, placeOf(topic, first), `: ${first.reason}`);
+}
+
+/** Say that the open record is not among the rows, and link to those around it. */
+function elsewhereNotice(topic, id) {
+  const [partition, offset] = id.split(":").map(Number);
+  const text = "The open record is not among these rows. ";
+  return h("p", { class: "notice access" }, text, placeOf(topic, { partition, offset }), ", it is the first.");
 }
 
 export default async function messages(page) {
@@ -193,9 +204,16 @@ export default async function messages(page) {
     h("summary", {}, "Equivalent command"),
     commandPanel,
   );
-  const split = h("div", { class: "split" }, h("div", {}, records.node, status, more, " ", retry, details), side);
+  const elsewhere = h("div");
+  const split = h(
+    "div",
+    { class: "split" },
+    h("div", {}, elsewhere, records.node, status, more, " ", retry, details),
+    side,
+  );
   let search = null;
-  let isolation = "";
+  /** The record of the link, until its row has been looked for. */
+  let sought = linkedRecord(page);
   let loadId = 0;
   page.cleanups.push(() => {
     loadId += 1;
@@ -212,13 +230,16 @@ export default async function messages(page) {
   }
 
   function toggleLive() {
-    if (!isLive()) queryForm.selectNewest();
+    if (!isLive() && !queryForm.backwards) queryForm.selectNewest();
     submit(!isLive());
   }
 
   /** Show a record beside the table, or none. */
   function showRecord(id) {
-    const panel = id && recordPanel(page, topic, id, close, isolation);
+    const given = (name) => search?.request.parameters.get(name) ?? "";
+    const panel = id && recordPanel(page, topic, id, close, given("isolation_level"), given("value"));
+    if (id !== sought) sought = null;
+    setChildren(elsewhere);
     side.replaceChildren(panel ?? "");
     side.hidden = !id;
     split.classList.toggle("open", Boolean(id));
@@ -235,13 +256,7 @@ export default async function messages(page) {
 
   /** Update the equivalent command, if its panel is open. */
   function showCommand() {
-    if (!details.open || !search || queryForm.problem) return;
-    const [text, ...notes] = queryForm.command(records.body.children.length, search.ranges);
-    setChildren(
-      commandPanel,
-      h("div", { class: "command" }, h("code", {}, text)),
-      notes.some(Boolean) && quiet(notes),
-    );
+    if (details.open) setChildren(commandPanel, search && command(searchCommand(topic, search)));
   }
 
   /** Hide the buttons and cancel the running search. Return a function that tells whether the next one is cancelled. */
@@ -271,6 +286,29 @@ export default async function messages(page) {
     );
   }
 
+  /** Scroll to the row of the link's record. Return whether further rows are needed for that. */
+  function seek() {
+    if (!sought) return false;
+    const line = records.body.querySelector("tr.open");
+    const [partition, offset] = sought.split(":").map(Number);
+    const isPassed = search.records.some((it) =>
+      it.partition === partition && (search.backwards ? it.offset < offset : it.offset > offset)
+    );
+    const mayFollow = search.states.has(partition) && !isPassed && search.hasMore && !search.isUnfinished;
+    if (!line && mayFollow && search.wanted < MAX_LINKED_ROWS) {
+      search.wanted += PAGE_SIZE;
+      return true;
+    }
+    // On a narrow screen, the record is above the table, and must stay in view.
+    if (line && side.offsetLeft > records.node.offsetLeft) {
+      const { top, bottom } = line.getBoundingClientRect();
+      if (top < 0 || bottom > innerHeight) line.scrollIntoView({ block: "center" });
+    }
+    setChildren(elsewhere, !line && elsewhereNotice(topic, sought));
+    sought = null;
+    return false;
+  }
+
   /** Continue the search. If the broker fails, keep trying until it has returned. */
   async function resume() {
     const isCancelled = begin();
@@ -281,7 +319,10 @@ export default async function messages(page) {
     while (!isCancelled()) {
       const error = await search.run(SEARCH_MS, isCancelled, onProgress).catch((failure) => failure);
       if (isCancelled()) return;
+      showRecords();
+      if (!error && seek()) continue;
       showOutcome(error);
+      page.remember({ rows: search.wanted > PAGE_SIZE && search.wanted });
       const direction = search.backwards ? "Older" : "More";
       setChildren(more, search.isUnfinished ? "Continue the search" : direction);
       more.hidden = !search.hasMore;
@@ -294,11 +335,12 @@ export default async function messages(page) {
   /** Repeat the search for the newest records. The pause grows with its duration, to limit the load. */
   async function tail() {
     const isCancelled = begin();
-    for (let next = queryForm.search(); !isCancelled(); next = next.again()) {
+    for (let next = search.again(); !isCancelled(); next = next.again()) {
       const began = performance.now();
       if (!document.hidden) {
         const error = await next.run(0, isCancelled).catch((failure) => failure);
         if (isCancelled()) return;
+        next.keepUnread(search);
         search = next;
         showOutcome(error, ", updated live");
       }
@@ -306,16 +348,17 @@ export default async function messages(page) {
     }
   }
 
-  function start(followsLive) {
+  function start(followsLive, rows = PAGE_SIZE) {
     live.setAttribute("aria-pressed", String(followsLive));
     records.replaceRows([]);
-    ({ isolation } = queryForm);
     if (queryForm.problem) {
+      search = null;
+      showCommand();
       begin();
       setChildren(status, errorNotice(queryForm.problem));
       return;
     }
-    search = queryForm.search();
+    search = queryForm.search(rows);
     if (followsLive) tail();
     else resume();
   }
@@ -323,7 +366,7 @@ export default async function messages(page) {
   /** Start a new search, to which the Back button can return. */
   function submit(followsLive) {
     if (!queryForm.problem) {
-      page.remember({ ...queryForm.urlParameters(), live: followsLive, record: null }, { isStep: true });
+      page.remember({ ...queryForm.urlParameters(), live: followsLive, record: null, rows: null }, { isStep: true });
     }
     showRecord(null);
     start(followsLive);
@@ -332,6 +375,7 @@ export default async function messages(page) {
   const isLive = () => live.getAttribute("aria-pressed") === "true";
   page.node.append(queryForm.form(() => submit(isLive() && queryForm.backwards), live), split);
   if (page.isClosed) return;
-  start(page.query.has("live") && queryForm.backwards);
-  showRecord(linkedRecord(page));
+  const linkedRows = Math.min(Math.max(parseInt(page.query.get("rows"), 10) || 0, PAGE_SIZE), MAX_LINKED_ROWS);
+  start(page.query.has("live") && queryForm.backwards, linkedRows);
+  showRecord(sought);
 }

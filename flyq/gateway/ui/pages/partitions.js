@@ -12,7 +12,6 @@ export default function partitions(page) {
   let table = null;
   let brokers = "";
   let rows = null;
-  let debounceTimer = 0;
   const { tools, changes } = topicPicker(page, (found) => {
     rows = found;
     table?.set(rows);
@@ -25,6 +24,7 @@ export default function partitions(page) {
 
   function squares(row, broker) {
     if (row.partitions > MAX_PARTITIONS_PER_RESPONSE) return h("span", { class: "quiet" }, "too many to show");
+    if (!partitionsByTopic.has(row.name)) return "–";
     return cells(partitionsOf(row), broker);
   }
 
@@ -42,11 +42,6 @@ export default function partitions(page) {
           draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name),
           by: (row) => row.name,
         },
-        ...ids.map((id) => ({
-          title: `Broker ${id}`,
-          of: (row) => partitionsOf(row).map((entry) => [entry.leader, entry.replicas, entry.isr]),
-          draw: (_, row) => squares(row, id),
-        })),
         {
           title: "State",
           of: (row) =>
@@ -55,18 +50,19 @@ export default function partitions(page) {
           draw: orUnknown((found, row) => (partitionsByTopic.has(row.name) ? problemSummary(found) : summary(found))),
           by: (row) => row.leaderless * 1e6 + row.under_replicated,
         },
+        ...ids.map((id) => ({
+          title: `Broker ${id}`,
+          of: (row) => partitionsByTopic.get(row.name)?.map((entry) => [entry.leader, entry.replicas, entry.isr]),
+          draw: (_, row) => squares(row, id),
+        })),
       ],
-      onVisibleRows: (visibleRows) => {
-        clearTimeout(debounceTimer);
-        debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0);
-      },
+      onVisibleRows: (rendered, nearby) => page.followSoon(handlersFor(topicsToRequest(rendered, nearby))),
     });
     slot.replaceChildren(table.node);
     if (rows) table.set(rows);
   }
 
-  function follow(visibleRows) {
-    const names = topicsToRequest(visibleRows);
+  function handlersFor(requests) {
     const handlers = {
       ...changes,
       "/v1/brokers": (response) => {
@@ -77,21 +73,18 @@ export default function partitions(page) {
         }
       },
     };
-    if (names.length) {
+    for (const names of requests) {
       handlers[`/v1/partitions/health?leaders=1&topics=${names.join(",")}`] = (response) => {
         for (const name of names) partitionsByTopic.set(name, []);
         for (const entry of response.partitions) partitionsByTopic.get(entry.topic)?.push(entry);
         table?.draw();
       };
     }
-    page.follow(handlers);
+    return handlers;
   }
 
   page.onStatusChange = () => table?.draw();
-  page.cleanups.push(() => {
-    clearTimeout(debounceTimer);
-    table?.close();
-  });
+  page.cleanups.push(() => table?.close());
   page.node.append(tools, legend(), h("br"), slot);
-  follow([]);
+  page.follow(handlersFor([]));
 }

@@ -1,6 +1,6 @@
 // One version of a subject's schema, and its difference from another.
 import { asJson, toBytes } from "../bytes.js";
-import { diffLines } from "../diff.js";
+import { diffLines, fold } from "../diff.js";
 import { h, pageUrl, quiet, setChildren } from "../dom.js";
 import { plural } from "../format.js";
 import { get } from "../live.js";
@@ -31,6 +31,24 @@ function description({ version, id, schemaType = "AVRO", deleted, references = [
   ];
 }
 
+function drawPart({ isFolded, lines }) {
+  const drawn = lines.map(([mark, line]) => h(LINE_TAGS[mark], {}, `${mark} ${line}`));
+  return isFolded ? h("details", {}, h("summary", {}, plural(lines.length, "equal line")), drawn) : drawn;
+}
+
+/** A subject can be named like a topic that does not exist, so the link appears only once the topic is found. */
+function topicLink(topic) {
+  const link = h("a", { class: "button", href: pageUrl(["topics", topic]), hidden: true }, "Topic");
+  get(`/v1/topics/${encodeURIComponent(topic)}`).then(
+    () => false,
+    (error) => !error.isTransient || error.status === 404,
+  )
+    .then((isAbsent) => {
+      link.hidden = isAbsent;
+    });
+  return link;
+}
+
 function comparison(shown, other) {
   if (!other) {
     return [quiet(description(shown)), h("pre", { class: "content" }, linesOf(shown).join("\n"))];
@@ -42,7 +60,7 @@ function comparison(shown, other) {
       description(shown),
       ` Compared with version ${other.version}, it adds ${plural(total("+"), "line")} and removes ${total("-")}.`,
     ),
-    h("pre", { class: "content diff" }, lines.map(([mark, line]) => h(LINE_TAGS[mark], {}, `${mark} ${line}`))),
+    h("pre", { class: "content diff" }, fold(lines).map(drawPart)),
   ];
 }
 
@@ -51,7 +69,7 @@ export default function subject(page) {
   const topic = topicOf(name);
   page.head(name, {
     back: ["#/schemas", "Schemas"],
-    actions: [topic && h("a", { class: "button", href: pageUrl(["topics", topic]) }, "Topic")],
+    actions: [topic && topicLink(topic)],
   });
   const choice = () =>
     h("select", {

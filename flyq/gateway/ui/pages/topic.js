@@ -1,11 +1,11 @@
 // A topic's partitions and configuration.
 import { button, h, pageUrl, quiet, setChildren } from "../dom.js";
-import { bytes, count, duration, formatTime, plural } from "../format.js";
+import { bytes, count, duration, filtered, formatTime, plural } from "../format.js";
 import { GROUP_COLUMNS } from "../lag.js";
 import { get } from "../live.js";
 import { replicas } from "../replicas.js";
 import { hidden } from "../session.js";
-import { definitionList, errorNotice, notice, orUnknown, problemSummary, state } from "../status.js";
+import { colourOf, definitionList, errorNotice, notice, orUnknown, problemSummary, state } from "../status.js";
 import { SUBJECT_COLUMNS, topicOf } from "../subjects.js";
 import { Table, withTier } from "../table.js";
 
@@ -192,6 +192,9 @@ function totals(partitionCount, logs) {
   return parts.join(" · ");
 }
 
+/** Partitions with errors sort first, and then those with warnings. */
+const rankOf = ({ problems }) => ["bad", "warn", "ok"].indexOf(colourOf(problems ?? []));
+
 export default async function topic(page) {
   const name = page.path[1];
   page.head(name, {
@@ -205,7 +208,6 @@ export default async function topic(page) {
   const logs = new Map();
   const open = new Map();
   const rows = [];
-  let debounceTimer = 0;
   const logOf = (row) => logs.get(row.partition);
   const toggle = (partition) => {
     if (!open.delete(partition)) {
@@ -229,16 +231,20 @@ export default async function topic(page) {
     label: "Partitions",
     key: (row) => row.partition,
     open: (row) => open.get(row.partition),
-    onVisibleRows: (visibleRows) => {
-      clearTimeout(debounceTimer);
-      debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0);
-    },
+    empty: "No partition has a problem.",
+    onVisibleRows: (_, nearby) => follow(nearby),
     columns: [
       {
         title: "Partition",
         of: (row) => [row.partition, open.has(row.partition)],
         draw: expander,
         by: (row) => row.partition,
+      },
+      {
+        title: "State",
+        of: (row) => page.knowsPartitions && row.problems,
+        draw: orUnknown(problemSummary),
+        by: rankOf,
       },
       { title: "Replicas", of: (row) => [row.leader, row.replicas, row.isr], draw: (_, row) => replicas(row) },
       { title: "Epoch", numeric: true, hideIfNarrow: true, of: (row) => row.leader_epoch },
@@ -277,26 +283,39 @@ export default async function topic(page) {
         hideIfNarrow: true,
         of: (row) => (logOf(row) ? logOf(row).index.entries_per_mib.toFixed(0) : "–"),
       },
-      { title: "State", of: (row) => page.knowsPartitions && row.problems, draw: orUnknown(problemSummary) },
     ],
   });
-  page.onStatusChange = () => table.draw();
-  page.cleanups.push(() => {
-    clearTimeout(debounceTimer);
-    table.close();
-  });
-  page.node.append(table.node);
+  page.onStatusChange = showRows;
+  page.cleanups.push(() => table.close());
+  const problemsOnly = page.checkbox("problems", showRows);
+  const countLabel = h("span", { class: "found", "aria-live": "polite" });
+  page.node.append(h("div", { class: "tools" }, h("label", {}, problemsOnly, "With problems"), countLabel), table.node);
+  function showRows() {
+    const shown = rows.filter((row) => !problemsOnly.checked || row.problems?.length);
+    setChildren(countLabel, problemsOnly.checked && filtered(shown.length, rows.length, "partition"));
+    table.setPartial(!page.knowsPartitions || !hasHealth);
+    table.set(shown);
+  }
+  let hasHealth = false;
+  function showHealth(response) {
+    for (const entry of response.partitions) rows[entry.partition] = entry;
+    hasHealth = true;
+    showRows();
+  }
+  /** Those with problems can be sorted and filtered for, even if they are not among the requested ones. */
+  function showUnhealthy(response) {
+    const end = response.next_page ? response.partitions.at(-1)?.partition ?? 0 : rows.length;
+    for (const row of rows.slice(0, end)) row.problems = [];
+    showHealth(response);
+  }
   // Request leader details only from the first visible partition on, because there may be thousands.
   function follow(visibleRows) {
-    const first = Math.min(...visibleRows.map((row) => row.partition));
-    const after = rows.length > PARTITIONS_PER_RESPONSE && first > 0
-      ? `after=${encodeURIComponent(`${name}:${first - 1}`)}`
-      : "";
-    page.follow({
-      [`${path}/partitions/health?leaders=1&${after}`]: (response) => {
-        for (const entry of response.partitions) rows[entry.partition] = entry;
-        table.set(rows);
-      },
+    const isWide = rows.length > PARTITIONS_PER_RESPONSE;
+    const first = visibleRows.length ? Math.min(...visibleRows.map((row) => row.partition)) : 0;
+    const after = isWide && first > 0 ? `after=${encodeURIComponent(`${name}:${first - 1}`)}` : "";
+    page.followSoon({
+      [`${path}/partitions/health?leaders=1&${after}`]: showHealth,
+      ...(isWide && { [`${path}/partitions/health?leaders=1&unhealthy=1`]: showUnhealthy }),
       [`${path}/partitions?${after}`]: (response) => {
         for (const log of response.partitions) {
           if (log.error) logs.delete(log.partition);
@@ -312,7 +331,7 @@ export default async function topic(page) {
   rows.push(
     ...partitions.map((entry) => ({ topic: name, followers: [], problems: null, high_watermark: -1, ...entry })),
   );
-  table.set(rows);
+  showRows();
   const linked = page.query.get("open")?.split(",") ?? [];
   for (const { partition } of rows) if (linked.includes(String(partition))) toggle(partition);
   page.node.append(

@@ -7,6 +7,8 @@ import { orUnknown, state } from "../status.js";
 import { Table, withTier } from "../table.js";
 
 export const MAX_TOPICS_PER_REQUEST = 60;
+const MAX_REQUEST_CHARACTERS = 5000;
+const MAX_REQUESTS = 3;
 /** The number of partitions that always fits into one response. */
 export const MAX_PARTITIONS_PER_RESPONSE = 450;
 /** A rate is the average over this time, so it is zero once producers have stopped for as long. */
@@ -14,16 +16,29 @@ const RATE_MS = 7000;
 const MIN_RATE_MS = 1000;
 const INTERNAL_TOPICS = new Set(["__consumer_offsets", "_schemas"]);
 
-/** Choose the topic names for one request, within the limits on response size and URL length. */
-export function topicsToRequest(rows) {
-  let partitionsLeft = MAX_PARTITIONS_PER_RESPONSE;
-  let charactersLeft = 5000;
-  return rows.slice(0, MAX_TOPICS_PER_REQUEST).filter((row) => {
-    if (row.partitions > partitionsLeft || row.name.length + 3 > charactersLeft) return false;
+/** Divide topics among requests, within the limits on response size and URL length. */
+function inRequests(rows) {
+  const requests = [];
+  let [partitionsLeft, charactersLeft] = [0, 0];
+  for (const row of rows.filter(({ partitions }) => partitions <= MAX_PARTITIONS_PER_RESPONSE)) {
+    const length = row.name.length + 3;
+    if (
+      row.partitions > partitionsLeft || length > charactersLeft || requests.at(-1).length === MAX_TOPICS_PER_REQUEST
+    ) {
+      requests.push([]);
+      [partitionsLeft, charactersLeft] = [MAX_PARTITIONS_PER_RESPONSE, MAX_REQUEST_CHARACTERS];
+    }
+    requests.at(-1).push(row.name);
     partitionsLeft -= row.partitions;
-    charactersLeft -= row.name.length + 3;
-    return true;
-  }).map((row) => row.name);
+    charactersLeft -= length;
+  }
+  return requests;
+}
+
+/** Return the names for each request: of all rendered rows, or only of the nearby ones if that takes too many. */
+export function topicsToRequest(rendered, nearby) {
+  const all = inRequests(rendered);
+  return all.length <= MAX_REQUESTS ? all : inRequests(nearby);
 }
 
 /**
@@ -33,18 +48,7 @@ export function topicsToRequest(rows) {
 export function topicPicker(page, onFilter) {
   const countLabel = h("span", { class: "found", "aria-live": "polite" });
   const search = page.searchField("Search topics", show);
-  const checkbox = (name) =>
-    h("input", {
-      type: "checkbox",
-      checked: page.query.has(name),
-      on: {
-        change: ({ target }) => {
-          page.remember({ [name]: target.checked });
-          show();
-        },
-      },
-    });
-  const [problemsOnly, internal] = [checkbox("problems"), checkbox("internal")];
+  const [problemsOnly, internal] = [page.checkbox("problems", show), page.checkbox("internal", show)];
   let all = null;
   const hasProblems = (row) => row.leaderless + row.under_replicated > 0;
   function show() {
@@ -130,7 +134,6 @@ export default function topics(page) {
   const sizes = new Sizes();
   const sizeField = (field) => (row) => sizes.known.get(row.name)?.[field] ?? null;
   const { tools, changes } = topicPicker(page, (rows) => table.set(rows));
-  let debounceTimer = 0;
   const table = new Table({
     label: "Topics",
     key: (row) => row.name,
@@ -170,27 +173,20 @@ export default function topics(page) {
         of: (row) => (page.isStale ? "unknown" : bytesPerSecond(sizeField("speed")(row))),
       },
     ],
-    onVisibleRows: (rows) => {
-      clearTimeout(debounceTimer);
-      debounceTimer = setTimeout(() => follow(rows), debounceTimer ? 120 : 0);
-    },
+    onVisibleRows: (rendered, nearby) => page.followSoon(handlersFor(topicsToRequest(rendered, nearby)), 2),
   });
   page.onStatusChange = () => table.draw();
-  const follow = (rows) => {
-    const names = topicsToRequest(rows);
+  function handlersFor(requests) {
     const handlers = { ...changes };
-    if (names.length) {
+    for (const names of requests) {
       handlers[`/v1/partitions?topics=${names.join(",")}`] = (response) => {
         sizes.add(response.partitions);
         table.draw();
       };
     }
-    page.follow(handlers, 2);
-  };
-  page.cleanups.push(() => {
-    clearTimeout(debounceTimer);
-    table.close();
-  });
+    return handlers;
+  }
+  page.cleanups.push(() => table.close());
   page.node.append(tools, table.node);
-  follow([]);
+  page.follow(changes, 2);
 }

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq.gateway.rest import browsing
-from flyq.gateway.rest.browsing import Filter, PageRequest
+from flyq.gateway.rest.browsing import PageRequest, filter_of
 from flyq.gateway.rest.page_merge import merge, next_offset
 from flyq.gateway.rest.page_reader import PageReader, ReadRange
 from flyq.gateway.rest.unavailable import Unavailable
@@ -77,7 +77,7 @@ class Topic:
             [
                 (direction * record.timestamp, partition, record.offset)
                 for record in read_records(b"".join(log))
-                if self.request.filter.keys in ((), (record.key,))
+                if not self.request.filter.is_set or record.key == b"a"
             ][::direction]
             for partition, log in enumerate(self.logs)
         ]
@@ -86,8 +86,13 @@ class Topic:
 
 BATCHES = st.lists(st.tuples(st.integers(1, 6), st.sampled_from([b"a", b"b"])), min_size=1, max_size=5)
 PARTITIONS = st.lists(st.lists(BATCHES, max_size=3), min_size=1, max_size=4)
+FILTERS = st.sampled_from([filter_of({}), filter_of({"key": "a"})])
 REQUESTS = st.builds(
-    PageRequest, st.integers(1, 9), st.just(MIB), st.sampled_from([Filter(), Filter(keys=(b"a",))]), st.booleans()
+    PageRequest,
+    st.integers(1, 9),
+    st.just(MIB),
+    FILTERS,
+    st.booleans(),
 )
 
 
