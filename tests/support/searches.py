@@ -149,8 +149,8 @@ def searches(stored: list[list[Stored]], combinations: int) -> Iterator[Search]:
     """Yield a search for each term, and then for combinations. Each has a random start and choice of partitions."""
     generator = random.Random(FIRST)
     chosen = [{name: term} for name, terms in FILTERS.items() for term in terms]
-    for _ in range(combinations):
-        chosen.append({name: generator.choice(FILTERS[name]) for name in generator.sample(list(FILTERS), 2)})
+    pairs = [generator.sample(list(FILTERS), 2) for _ in range(combinations)]
+    chosen += [{name: generator.choice(FILTERS[name]) for name in pair} for pair in pairs]
     for terms in [{}, {}, *chosen]:
         partitions, form = _partitions(stored, generator)
         parameters = form | {name: text for term in terms.values() for name, text in term.parameters.items()}

@@ -77,8 +77,8 @@ def _parse(option: str, text: str) -> Where:
     return Where(field, argument_bytes(value), prefix=False)
 
 
-async def _encoded_keys(client: Client, topic: str, key: bytes, *, prefix: bool) -> list[bytes]:
-    """Return the bytes that a key has in the versions of its subject."""
+async def _encoded_keys(client: Client, topic: str, key: bytes, *, prefix: bool) -> tuple[Sequence[int], list[bytes]]:
+    """Return the ids of the versions of a key's subject, and the bytes that it has in them."""
     from flyq.cli.common.topic_schemas import TopicSchemas
 
     schemas = TopicSchemas(client._require_open_cluster())
@@ -88,7 +88,7 @@ async def _encoded_keys(client: Client, topic: str, key: bytes, *, prefix: bool)
             f"keys with the schema of {subject.name} cannot be found by a prefix; give the whole key, or pass "
             "--key-codec raw to compare stored bytes"
         )
-    return await schemas.run(lambda: searched_keys(schemas, subject, key))
+    return subject.ids, await schemas.run(lambda: searched_keys(schemas, subject, key))
 
 
 async def _warn_of_schemas(
@@ -96,7 +96,7 @@ async def _warn_of_schemas(
 ) -> None:
     """Only `json:` indexes decode. Only the latest records are checked, because a search must not read the topic.
 
-    `covered` has the ids for which the value has been encoded.
+    `covered` has the ids of the schemas with which the value has been encoded, if it fits them.
     """
     field = "key" if where.field == "key" else "value"
     if where.field.startswith(("header:", "json:")):
@@ -155,9 +155,9 @@ async def _matches(
     if where.field != "key":
         await _warn_of_schemas(client, where, tps, {None})
     elif where.value is not None and not wanted.has_raw_keys and (where.value or not where.prefix):
-        encoded = await _encoded_keys(client, topic, where.value, prefix=where.prefix)
+        ids, encoded = await _encoded_keys(client, topic, where.value, prefix=where.prefix)
         if where.data is None:
-            await _warn_of_schemas(client, where, tps, {None, *map(schema_id, encoded)})
+            await _warn_of_schemas(client, where, tps, {None, *ids})
         values += encoded
     first, *others = dict.fromkeys(values)
     query = build_query(

@@ -48,7 +48,7 @@ def test_a_lookup_from_the_oldest(flyq, address, stored):
 
 
 def test_tail_has_the_same_filters(flyq, stored):
-    found = flyq("tail", TOPIC, "-n", 1000, "--key-hex", "beef0001", "--field", "price=19.99", *IDS).out.split()
+    found = flyq("tail", TOPIC, "-n", 1000, "--key-hex", "beef0001", "--field", "price=19.99").out.splitlines()
     wanted = [it for records in stored for it in records if "binary" in it.names and it.names & {"v-json", "v-avro"}]
     assert len(found) == len(wanted) > 0
 

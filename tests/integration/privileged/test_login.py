@@ -5,13 +5,16 @@ from __future__ import annotations
 import pytest
 
 from flyq import TopicPartition
+from flyq.client.schemas.registry import registry_of
 from flyq.model.security import Acl, Operation, ResourceKind
+from flyq.schema.definition import Definition, SchemaType
 from tests.support.clusters.dashboard import log_in, need_browser, shows, visit
 from tests.support.programs.browser import Browser
 from tests.support.security.broker import Secure
 
 pytestmark = pytest.mark.privileged
 
+STRING = Definition(SchemaType.AVRO, '"string"')
 MONITOR = [Acl("User:monitor", Operation.DESCRIBE, ResourceKind.CLUSTER, "*")]
 SUPPORT = [
     Acl("User:support", Operation.READ, ResourceKind.TOPIC, "shop.", prefix=True),
@@ -28,9 +31,8 @@ SUPPORT_PAGES = {
     "messages": "shop.orders",
     "messages/shop.orders": "7 records",
     "groups/shop-billing": "more than 5 minutes behind",
-    "schemas": "You see only the subjects that you may describe",
+    "schemas": "shop.orders-value",
     "schemas/shop.orders-value": "Version 1 has the ID",
-    "schemas/payroll-value": "no versions, or you may not see them",
     "clients": NO_CLUSTER,
     "dead-letters": NO_CLUSTER,
     "transactions": "No unfinished transactions",
@@ -51,7 +53,7 @@ async def test_logins_and_restricted_users(tmp_path):
             await browser.set_viewport(1280, 900)
             for topic, group in (("shop.orders", "shop-billing"), ("payroll", "salaries")):
                 await client.admin.create_topics({topic: {"num_partitions": 1, "configs": {"retention.ms": -1}}})
-                await client.admin.register_schema(f"{topic}-value", '"string"')
+                await registry_of(client._require_open_cluster()).register(f"{topic}-value", STRING, [])
                 async with client.producer() as producer:
                     for _ in range(7):
                         await producer.send(topic, b"v", timestamp=1)
@@ -108,3 +110,5 @@ async def check_support(browser, home, token, tmp_path):
     assert NO_CLUSTER in text
     (tmp_path / "support.png").write_bytes(await browser.screenshot())
     assert browser.page_errors == []
+    await visit(browser, f"{home}schemas", "You see only the subjects that you may describe")
+    await visit(browser, f"{home}schemas/payroll-value", "This subject has no versions, or you may not see them")
