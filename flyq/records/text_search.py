@@ -22,7 +22,7 @@ _INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
 _JOINERS = "\u200c\u200d"
 """These are invisible, but emoji and Persian words need them."""
 _JSON_START = re.compile(rb'\s*[\[{"]')
-_STRING = re.compile(rb'"(?:[^"\\]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+(?:"|(?:\\u?[0-9a-fA-F]*)?\Z)')
+_STRING = re.compile(rb'"(?>[^"\\]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+(?:"|(?:\\u?[0-9a-fA-F]*)?\Z)')
 _NOT_JSON = re.compile(
     rb"[^\s\w\[\]{},:.+-]"  # a foreign character
     rb"|\b(?!true\b|false\b|null\b|NaN\b|Infinity\b)[A-Za-z_]\w*\W"  # a word

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from flyq.model.limits import MIB
 from flyq.records.decoding.slices import full_bytes
@@ -41,7 +41,7 @@ class Decoded(NamedTuple):
 
 
 class Decoder(Protocol):
-    def field(self, record: Record, name: str) -> Decoded | None:
+    def field(self, record: Any, name: str) -> Decoded | None:
         """Decode the record's "key" or "value", or return None if that is not framed."""
 
 
@@ -81,7 +81,7 @@ class Filter:
     ) -> None:
         self._key, self._value, self.conditions = key, Term(value.text or None, value.data or None), conditions
         self._keys, self._values = key.alternatives, self._value.alternatives
-        self._headers = [(name, term.alternatives or [None]) for name, term in headers]
+        self._headers = [(name, [*term.alternatives] or (None,)) for name, term in headers]
         self.is_set = bool(self._keys or self._values or headers or conditions)
         self.decoded_names = [
             name

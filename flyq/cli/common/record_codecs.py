@@ -21,7 +21,7 @@ from flyq.host.collector import collector_paused
 from flyq.model.errors import FlyqError, NotRegistered, UndecodableRecord, UsageError
 from flyq.model.inputs.escapes import escape_json
 from flyq.registry.copies import FIELDS, digest, fingerprint
-from flyq.registry.record_filter import Decoded
+from flyq.registry.record_filter import Decoded, Filter, Term
 from flyq.schema.framing import GUID_PREFIX_SIZE, HEADER_NAMES, PREFIX_SIZE, header_prefix, schema_id
 from flyq.worker.importing import load_codec, prepare_imports
 
@@ -165,6 +165,10 @@ class RecordCodecs:
             return None
         decoded: SchemaJson = getattr(self._prepared[id(record), name], name)
         return Decoded(schema_id(getattr(record, name)), text, speller=decoded.speller)
+
+    def has_key(self, record: ConsumerRecord, typed: bytes) -> bool:
+        """An automatic key matches by its bytes, or by what they stand for. Raises `UndecodableRecord`."""
+        return Filter(Term(typed)).judge(record, self) is True
 
     def document(self, record: ConsumerRecord) -> dict[str, Any]:
         """Return the fields to add to a record's JSON form. Raises `UndecodableRecord`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -15,7 +15,7 @@ from flyq.cli.common.record_codecs import RecordCodecs
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import UsageError
 from flyq.registry.field_condition import FieldCondition
-from flyq.registry.record_filter import Decoder, Filter, Term
+from flyq.registry.record_filter import Filter, Term
 
 if TYPE_CHECKING:
     from flyq.client.cluster.cluster import Cluster
@@ -40,7 +40,7 @@ class RecordFilter:
         decoder = None
         if self._codecs.finds_ids(records):
             await self._codecs.prepare(cluster, records)
-            decoder = cast(Decoder, self._codecs)
+            decoder = self._codecs
         selected = []
         for record in records:
             if (verdict := self._filter.judge(record, decoder)) is True:
