@@ -10,7 +10,6 @@ import codecs
 import json
 import re
 import unicodedata
-from collections.abc import Iterable
 
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB, MIB
@@ -57,16 +56,11 @@ def is_binary(field: Buffer) -> bool:
     return len(start) - len(start.translate(None, _CONTROL_CHARACTERS)) > len(text) / 8
 
 
-def field_equals(field: bytes | None, wanted: bytes | None) -> bool:
-    """Return whether a key or a header's value is `wanted`. Every field matches None."""
-    if wanted is None or field == wanted:
+def field_equals(field: bytes | None, wanted: bytes) -> bool:
+    """Return whether a key or a header's value is `wanted`."""
+    if field == wanted:
         return True
     return field is not None and len(wanted) < len(field) <= _MAX_EXPANSION * len(wanted) and readable(field) == wanted
-
-
-def has_header(headers: Iterable[tuple[str, bytes | None]], name: str, value: bytes | None) -> bool:
-    """Return whether a header has this name and, unless it is None, this value."""
-    return any(found == name and field_equals(content, value) for found, content in headers)
 
 
 def contains(field: Buffer, wanted: bytes) -> bool:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from flyq.model.limits import MIB
 from flyq.records.decoding.slices import full_bytes
-from flyq.records.text_search import contains, field_equals, has_header, is_binary, is_literal, starts_like_json
+from flyq.records.text_search import contains, field_equals, is_binary, is_literal, starts_like_json
 from flyq.registry.copies import is_key
 from flyq.registry.field_condition import FieldCondition, Speller
 from flyq.registry.writing import key_texts
@@ -67,6 +68,8 @@ ANY = Term()
 class Filter:
     """Selects the records that have the key and all the headers, whose value contains a term, and whose fields fit.
 
+    With `unescapes`, a key or header also matches with its JSON escapes decoded, as a value always does.
+
     Attributes:
         decoded_names: Those of "key" and "value" that a condition may have to decode.
         required_bytes: Strings that every record contains which matches as it is stored.
@@ -78,10 +81,13 @@ class Filter:
         headers: Sequence[tuple[str, Term]] = (),
         value: Term = ANY,
         conditions: Sequence[FieldCondition] = (),
+        *,
+        unescapes: bool = False,
     ) -> None:
+        self._equals = field_equals if unescapes else operator.eq
         self._key, self._value, self.conditions = key, Term(value.text or None, value.data or None), conditions
         self._keys, self._values = key.alternatives, self._value.alternatives
-        self._headers = [(name, [*term.alternatives] or (None,)) for name, term in headers]
+        self._headers = [(name, term.alternatives) for name, term in headers]
         self.is_set = bool(self._keys or self._values or headers or conditions)
         self.decoded_names = [
             name
@@ -100,7 +106,8 @@ class Filter:
     def judge(self, record: Record, decoder: Decoder | None) -> Verdict:
         """Compare a record, with its key and value decoded if that is necessary."""
         for name, values in self._headers:
-            if not any(has_header(record.headers, name, value) for value in values):
+            found = (content for other, content in record.headers if other == name)
+            if not any(not values or any(self._equals(it, value) for value in values) for it in found):
                 return False
         if self._keys and (key := self._judge_key(record, decoder)) is not True:
             return key and _all_of(key, self._judge_contents(record, decoder))
@@ -115,7 +122,7 @@ class Filter:
 
     def _judge_key(self, record: Record, decoder: Decoder | None) -> Verdict:
         for key in self._keys:
-            if field_equals(record.key, key):
+            if self._equals(record.key, key):
                 return True
         if (typed := self._key.text) is None or decoder is None or (decoded := decoder.field(record, "key")) is None:
             return False

@@ -94,6 +94,7 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
     @click.option("--key-hex", metavar="HEX", help="Like --key, for bytes. With both, either may match.")
     @click.option("--header-hex", multiple=True, metavar="NAME=HEX", help="The same for --header.")
     @click.option("--value-hex", metavar="HEX", help="The same for --value.")
+    @click.option("--unescape", is_flag=True, help="Also compare keys and headers with their JSON escapes decoded.")
     @functools.wraps(function)
     def command(
         key: str | None,
@@ -103,6 +104,7 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
         key_hex: str | None,
         header_hex: Sequence[str],
         value_hex: str | None,
+        unescape: bool,
         **others: Any,
     ) -> Any:
         wanted = Filter(
@@ -110,6 +112,7 @@ def filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
             _header_terms(headers, header_hex),
             _term("--value-hex", value, value_hex),
             [FieldCondition(text) for text in fields],
+            unescapes=unescape,
         )
         return function(wanted=wanted, **others)
 

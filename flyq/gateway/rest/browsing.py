@@ -52,6 +52,7 @@ def filter_of(query: Mapping[str, str]) -> Filter:
         [(name, _term(value if equals else None, hex_bytes(query, "header_hex")))] if name else [],
         _term(query.get("value"), hex_bytes(query, "value_hex")),
         conditions,
+        unescapes=True,
     )
 
 

@@ -40,6 +40,7 @@ export function searchCommand(topic, { request: { parameters, partition }, isLoo
     "--key-hex": given("key_hex"),
     "--header": given("header"),
     "--header-hex": named(given("header")?.split("=")[0], given("header_hex")),
+    "--unescape": [given("key"), given("header")?.replace(/^[^=]*=?/, "")].some((text) => /^\s*[[{"]/.test(text)),
     "--value": given("value"),
     "--value-hex": given("value_hex"),
     "--field": given("field"),

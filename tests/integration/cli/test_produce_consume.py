@@ -329,7 +329,7 @@ def test_records_by_index(flyq: Flyq) -> None:
     assert flyq("consume", name, "--where", "key=k3", "--order", "oldest", "-f", "%p/%o\\n").out.splitlines() == oldest
     newest = flyq("consume", name, "--where", "key=k3", "--order", "newest", "-n", 5, "-f", "%p/%o\\n")
     assert newest.out.splitlines() == oldest[:-6:-1]  # all of a key are in one partition
-    assert flyq("consume", name, "--order", "newest").code == 2
+    assert flyq("consume", name, "--order", "newest", "-o", "start").code == 2
     unknown = flyq("consume", name, "--where", "json.m=3")
     assert unknown.code != 0 and "is indexed by key, json:n, header:h" in unknown.err
     assert flyq("consume", name, "--where", "key=1", "-o", "start").code == 2

@@ -29,7 +29,7 @@ def options_of(search):
         if "header_hex" in given:
             given["header_hex"] = f"id={given['header_hex']}"
         options |= {f"--{name.replace('_', '-')}": value for name, value in given.items()}
-    return [f"{name}={value}" for name, value in options.items() if value is not None]
+    return ["--unescape", *(f"{name}={value}" for name, value in options.items() if value is not None)]
 
 
 def test_generated_searches(flyq, address, stored):

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq.model.limits import MIB
-from flyq.records.text_search import contains, field_equals, has_header, readable
+from flyq.records.text_search import contains, field_equals, readable
 from tests.support.json_texts import SHOWN
 
 
@@ -16,7 +16,7 @@ def test_a_field_is_found_as_stored_and_as_shown(stored, shown):
     field = stored.encode()
     assert readable(field).decode() == shown
     for wanted in (field, shown.encode()):
-        assert field_equals(field, wanted) and has_header([("h", field)], "h", wanted)
+        assert field_equals(field, wanted)
         assert contains(field, wanted[1:-1])
 
 
