@@ -50,6 +50,8 @@ from flyq.client.settings import (
     ProducerSettings,
     id_bytes,
 )
+from flyq.client.table.settings import TableSettings
+from flyq.client.table.table import Table
 from flyq.host.allocator import reuse_freed_memory
 from flyq.host.clock import SystemClock
 from flyq.model.errors import ClientClosed, UsageError
@@ -533,6 +535,40 @@ class Client:
             RecordDeserializer.of(key_deserializer, value_deserializer, self._access),
         )
         return read_batches(self.consumer, names, partitions, since, until, max_records, isolation_level, deserializer)
+
+    @checked
+    def table(
+        self,
+        topic: str,
+        *,
+        key_deserializer: Deserializer[K] | None = None,
+        value_deserializer: Deserializer[V] | None = None,
+        max_age_ms: int | timedelta | None = 120_000,
+        max_bytes: int = 1024 * MIB,
+    ) -> Table[K, V]:
+        """Create a read-only mapping that holds the latest value of each key of a compacted topic in memory.
+
+        Entering it loads every key. It then follows the topic, without a group. Only committed records appear.
+
+        Args:
+            topic: The topic name.
+            key_deserializer: A codec, or a function that converts bytes to a hashable key.
+            value_deserializer: A codec, or a function that converts bytes to a value. It is called once per record.
+            max_age_ms: Lookups raise `TableStale` while the table's `age` is higher. With None, they never do.
+            max_bytes: The table stops with `TableTooLarge` above this size: the stored size of its keys and values,
+                plus 130 bytes per key. Decoded values may need more memory, and a reload briefly needs a second copy.
+
+        Returns:
+            The table, which is a context manager.
+
+        Raises:
+            UsageError: A setting is invalid.
+            ClientClosed: The client is closed.
+        """
+        return self._table(TableSettings(topic, key_deserializer, value_deserializer, max_age_ms, max_bytes))
+
+    def _table(self, settings: TableSettings) -> Table[Any, Any]:
+        return Table(self._require_open_cluster(), settings)
 
     @checked
     async def lookup(

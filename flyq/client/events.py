@@ -47,6 +47,8 @@ EventKind: TypeAlias = Literal[
     "job_postponed",
     "group_paused",
     "group_resumed",
+    "table_reloading",
+    "table_trouble",
 ]
 """All event kinds; docs/reference/client.md describes when each is emitted."""
 
@@ -56,7 +58,8 @@ _WARNING_KINDS = {"unreachable", "metadata_failed", "offset_reset", "log_truncat
          "possible_duplicate", "producer_epoch_raised", "delivery_failed",
          "group_trouble", "partitions_lost", "commit_failed", "record_retried", "dead_letter",
          "handlers_abandoned", "record_dropped", "lock_lost", "dead_letter_failed",
-         "delay_shortened", "schedule_failed", "job_postponed", "group_paused", "group_resumed"}  # fmt: skip
+         "delay_shortened", "schedule_failed", "job_postponed", "group_paused", "group_resumed",
+         "table_reloading", "table_trouble"}  # fmt: skip
 
 _LEVELS = {"disconnected": logging.INFO}
 

@@ -10,6 +10,7 @@ from cpython.ref cimport Py_INCREF
 from cpython.unicode cimport PyUnicode_DecodeUTF8
 from libc.stdint cimport int16_t, int32_t, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
+from libc.time cimport time as c_time
 from posix.time cimport CLOCK_REALTIME, clock_gettime, timespec
 
 from flyq.host._crc cimport crc_by_instruction, has_crc_instruction
@@ -337,3 +338,7 @@ cdef inline i64 fork_mark() except -1:
     if fork_count() < 0:
         raise MemoryError
     return fork_count()
+
+
+cdef inline i64 second_mark() noexcept:
+    return c_time(NULL)

@@ -16,6 +16,8 @@ from typing import Any, TypeAlias
 
 from fastcrc.crc32 import iscsi
 
+from flyq.host.clock import boot_time
+
 i64: TypeAlias = int
 u64: TypeAlias = int
 Flag: TypeAlias = bool
@@ -238,3 +240,8 @@ def is_marked_context(mark: object) -> bool:
 def fork_mark() -> int:
     """Return a number that differs in a child process, even if C code has forked it."""
     return os.getpid()
+
+
+def second_mark() -> int:
+    """Return a number that changes every second. Compiled, that costs a fraction of reading a clock."""
+    return int(boot_time())

@@ -469,6 +469,14 @@ class DeliveryFailed(ClientError, code=133):
     """Records failed, and the application has not read their errors. details["records"] is their number."""
 
 
+class TableStale(ClientError, code=140, retriable=True):
+    """A table is older than its max_age_ms, so it refuses lookups until it has caught up."""
+
+
+class TableTooLarge(ClientError, code=141):
+    """A table has exceeded its max_bytes, and has stopped."""
+
+
 # -- users and tokens: from 150 -------------------------------------------------------------------------
 
 

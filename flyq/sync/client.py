@@ -25,6 +25,7 @@ from flyq.client.producer.final_flush import closing_producers
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
 from flyq.client.settings import ClientSettings
+from flyq.client.table.settings import TableSettings
 from flyq.host.concurrency.threads import in_loop_thread
 from flyq.model.errors import ClientClosed
 from flyq.model.ids import TopicPartition
@@ -36,6 +37,7 @@ from flyq.sync.boundary import Background
 from flyq.sync.connection import Connection, Work
 from flyq.sync.consumer import Consumer, ConsumerBatch, ThreadListener, in_chunks
 from flyq.sync.producer import Producer
+from flyq.sync.table import Table
 from flyq.sync.worker import Worker
 from flyq.sync.wrappers import arguments, same_doc
 
@@ -252,6 +254,22 @@ class Client:
 
         while (batch := connection.run("read()", next_batch)) is not None:
             yield ConsumerBatch(batch, connection.background)
+
+    @same_doc(api.Client.table)
+    @checked
+    def table(
+        self,
+        topic: str,
+        *,
+        key_deserializer: Deserializer[K] | None = None,
+        value_deserializer: Deserializer[V] | None = None,
+        max_age_ms: int | timedelta | None = 120_000,
+        max_bytes: int = 1024 * MIB,
+    ) -> Table[K, V]:
+        settings = TableSettings(**arguments(locals()))
+        if self._closed:
+            raise ClientClosed("the client is closed")
+        return Table(self._ensure_connected, settings)
 
     @same_doc(api.Client.lookup)
     @checked

@@ -31,6 +31,8 @@ SUPERVISED = {
     "client/handlers/unconfirmed.py: _confirm_all",
     "client/group/run/passes.py: _run_pass",
     "client/producer/final_flush.py: flush",
+    "client/table/loader.py: _check_repeatedly",
+    "client/table/loader.py: follower.follow",
     "host/concurrency/tasks.py: _supervise",
     "outbox/api.py: relay.run",
     "outbox/relay.py: _repeat",

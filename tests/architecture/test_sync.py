@@ -33,6 +33,7 @@ PAIRS: list[tuple[type[Any], type[Any]]] = [
     (worker.Worker, sync.Worker),
     (job.Job, sync.Job),
     (transaction.Transaction, sync.Transaction),
+    (flyq.Table, sync.Table),
 ]
 RENAMED = {"aclose": "close", "__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__"}
 MORE_ARGUMENTS = {("Delivery", "result"): ["timeout"], ("Delivery", "exception"): ["timeout"]}

@@ -71,18 +71,30 @@ class BoundedRead:
         """The time without progress. Only polls count, so that a slow application does not look like an outage."""
         self._max_idle_ms = max_idle_ms
         consumer._min_timestamp, consumer._max_poll_turns = times.since, _MAX_POLL_TURNS
+        self._ends: _Offsets = {}
+        """Where each partition's read ends, also after a subclass has begun another."""
         self._begin(starts, stops)
 
     def _begin(self, starts: Mapping[TopicPartition, int], stops: Mapping[TopicPartition, int]) -> None:
-        consumer, self._starts, self._stops = self._consumer, starts, dict(stops)
+        self._starts, self._stops = starts, dict(stops)
         self.positions = {tp: starts[tp] for tp, stop in stops.items() if starts[tp] < stop}
         """The positions of the unfinished partitions."""
+        self._ends |= {tp: max(starts[tp], stop) for tp, stop in stops.items()}
+        self._fetch_from(self.positions)
+
+    def _fetch_from(self, positions: _Offsets) -> None:
+        consumer = self._consumer
         consumer.pause()  # so that one fetch follows all the seeks
-        for tp, start in self.positions.items():
+        for tp, start in positions.items():
             if consumer._state(tp).position != start:  # a seek would discard prefetched batches
                 consumer.seek(tp, start)
-        if self.positions:
-            consumer.resume(*self.positions)
+        if positions:
+            consumer.resume(*positions)
+
+    def follow_on(self) -> dict[TopicPartition, int]:
+        """After the read, let the consumer continue with the records beyond it. Return its positions."""
+        self._fetch_from(self._ends)
+        return self._ends
 
     @property
     def is_done(self) -> bool:

@@ -8,11 +8,13 @@ reported with that gap. Transactions and earlier compaction leave gaps too, and 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.consumer.bounded import BoundedRead
+from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.fetch_state import PartitionState
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import FlyqError, OffsetOutOfRange
@@ -28,6 +30,7 @@ _MAX_EXTENSIONS = 10
 """Bounds a read that compaction keeps overtaking, because the producers are faster than the reader."""
 
 _Replicas = dict[TopicPartition, list[CompactionInfo | None]]
+_ByBroker = dict[TopicPartition, dict[int, CompactionInfo | None]]
 
 
 class CompleteRead(BoundedRead):
@@ -85,12 +88,29 @@ class CompleteRead(BoundedRead):
             await asyncio.sleep(_RECHECK_SECONDS)
 
     async def _describe_suspects(self) -> _Replicas:
-        """Ask each broker that has served a suspect, because replicas are compacted independently."""
-        states, cluster = [self._consumer._state(tp) for tp in self._suspects], self._consumer._cluster
-        brokers = list({broker for state in states for broker in state.served_by})
-        requests = [_describe(cluster, broker, [s for s in states if broker in s.served_by]) for broker in brokers]
-        infos = dict(zip(brokers, await asyncio.gather(*requests), strict=True))
-        return {state.tp: [infos[broker].get(state.tp) for broker in state.served_by] for state in states}
+        described = await describe_served(self._consumer, self._suspects)
+        return {tp: list(infos.values()) for tp, infos in described.items()}
+
+
+async def describe_served(consumer: Consumer, tps: Iterable[TopicPartition]) -> _ByBroker:
+    """Describe each replica that has served one of the partitions, because replicas are compacted independently."""
+    return await describe_replicas(consumer._cluster, {state: state.served_by for state in map(consumer._state, tps)})
+
+
+async def describe_replicas(cluster: Cluster, replicas: Mapping[PartitionState, Sequence[int]]) -> _ByBroker:
+    """Describe each partition on its given brokers. None is a replica whose state is unknown."""
+    brokers = list({broker for ids in replicas.values() for broker in ids})
+    requests = [_describe(cluster, broker, [s for s, ids in replicas.items() if broker in ids]) for broker in brokers]
+    infos = dict(zip(brokers, await asyncio.gather(*requests), strict=True))
+    return {state.tp: {broker: infos[broker].get(state.tp) for broker in ids} for state, ids in replicas.items()}
+
+
+def may_lack_tombstones(offset: int, replicas: list[CompactionInfo | None]) -> bool:
+    """Whether a tombstone at or after `offset` may have been removed."""
+    horizons = [info.tombstone_horizon for info in replicas if info is not None and info.tombstone_horizon is not None]
+    if len(horizons) < len(replicas):
+        return may_be_compacted_past(offset, replicas)
+    return any(horizon > offset for horizon in horizons)
 
 
 def may_be_compacted_past(offset: int, replicas: list[CompactionInfo | None]) -> bool:

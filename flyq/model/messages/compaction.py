@@ -76,6 +76,7 @@ class CompactionInfo(PartitionResult):
         pass_bytes: The size of the `pass_segments` segments that a pass would read now.
         compacted_to: The first offset that has not been compacted.
         tombstones_due: Whether any tombstones have expired and can be removed.
+        tombstone_horizon: Tombstones below this offset may have been removed. None if the broker does not report it.
         held: The segments that cannot be compacted now, by reason.
         last: The most recent finished pass.
         attempts: The number of attempts to run a pass, whatever their outcome.
@@ -107,6 +108,7 @@ class CompactionInfo(PartitionResult):
     failed_ms: int = 0
     reclaimed_bytes: int = 0
     reclaimed_records: int = 0
+    tombstone_horizon: int | None = None
 
 
 class DescribeCompactionResponse(Message):

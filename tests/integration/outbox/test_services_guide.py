@@ -19,8 +19,8 @@ from tests.support.commands import ROOT, START_SECONDS, environment
 pytestmark = pytest.mark.slow
 
 GUIDE = (ROOT / "docs/guides/services.md").read_text()
-# test_web_request_guide.py runs the third.
-DJANGO, SQLALCHEMY, _, HANDLER = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
+# test_web_request_guide.py runs the third, and table/test_guides.py the next four.
+DJANGO, SQLALCHEMY, _, _, _, _, _, HANDLER = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
 RELAY, WORKER, LETTERS = re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL)
 
 SETTINGS = """

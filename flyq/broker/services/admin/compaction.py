@@ -132,6 +132,7 @@ def _fill_info(info: CompactionInfo, partition: Partition, backlog: CompactionBa
     info.cleanable_bytes, info.pass_bytes, info.pass_segments = backlog.cleanable, backlog.pass_bytes, backlog.segments
     info.dirty_ratio, info.min_dirty_ratio = round(backlog.ratio, 4), config.min_cleanable_dirty_ratio
     info.compacted_to, info.tombstones_due = backlog.compacted_to, backlog.tombstones_due
+    info.tombstone_horizon = partition.tombstone_horizon()
     # The segments that cannot be compacted now, grouped by reason.
     info.held = [HeldBack(*part) for part in backlog.blocked]
     running = compactor.running
