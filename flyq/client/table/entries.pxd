@@ -2,6 +2,7 @@ cimport cython
 
 from flyq.host cimport raw
 
+cdef object _CRC32C
 cdef raw.i64 _ENTRY_BYTES, _VERSION_BYTES
 
 

@@ -11,6 +11,7 @@ from flyq.records.partitioner import crc32c, murmur2
 
 DELETED: Any = object()
 """Stands for the value of a key that has none. A codec may return None."""
+_CRC32C = crc32c
 _ENTRY_BYTES = 130
 _VERSION_BYTES = 200
 
@@ -31,7 +32,7 @@ class Entries:
         self._sizes: dict[Any, int] | None = {} if decodes_values else None
         self._versions = Versions() if compares_partitions and partitions > 1 else None
         self._partitions: raw.i64 = partitions
-        self._hashes: list[Any] = [crc32c, zlib.crc32, murmur2]
+        self._hashes: list[Any] = [_CRC32C, zlib.crc32, murmur2]
         self._bytes: raw.i64 = 0
 
     @property
@@ -65,7 +66,7 @@ class Entries:
 
     def _check_partition(self, key: Any, partition: raw.i64) -> None:
         if len(self._hashes) == 1:
-            hashed: raw.i64 = self._hashes[0](key)
+            hashed: raw.i64 = raw.crc32c(key) if self._hashes[0] is _CRC32C else self._hashes[0](key)
             if hashed % self._partitions == partition:
                 return
         self._hashes = [each for each in self._hashes if each(key) % self._partitions == partition]

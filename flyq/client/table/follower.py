@@ -15,12 +15,15 @@ from flyq.client.table.decoder import Decoder
 from flyq.client.table.entries import Entries
 from flyq.client.table.progress import Progress
 from flyq.client.table.settings import TableSettings
+from flyq.host.allocator import release_freed_memory
 from flyq.model.errors import FlyqError, InvalidConfig, TableTooLarge, UnknownTopic, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
+from flyq.model.limits import MIB
 from flyq.model.messages.core import AT_LATEST, DescribeTopicsRequest, DescribeTopicsResponse
 from flyq.model.settings.topic_config import BUILT_IN_RETENTION, parse_topic_config
 from flyq.protocol import apis
 
+_LARGE_BYTES = 16 * MIB
 _RETENTION_KEYS = ("cleanup.policy", "retention.ms", "retention.bytes", "retention.strategy")
 
 
@@ -67,6 +70,8 @@ class Follower:
         read = await read_to_end(consumer, tps, new_read=CompleteRead)
         while not read.is_done:
             await self._apply(await read.poll())
+        if self.entries.size > _LARGE_BYTES:
+            release_freed_memory()  # of the fetch buffers, and of the dict's earlier sizes
         for tp, position in read.follow_on().items():
             self.progress[tp] = Progress(self._starts[tp])
             self.progress[tp].advance(position, 0, consumer.high_watermark(tp))

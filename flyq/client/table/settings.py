@@ -8,6 +8,7 @@ from typing import Any
 
 from flyq.client.arguments import to_ms
 from flyq.client.serialization import Deserializer, RecordDeserializer
+from flyq.codecs import SchemaCodec
 from flyq.model.errors import UsageError
 from flyq.model.names import check_topic_name
 
@@ -24,7 +25,8 @@ class TableSettings:
         max_bytes: int,
     ) -> None:
         check_topic_name(topic)
-        RecordDeserializer.of(key_deserializer, value_deserializer)  # raises for a wrong codec
+        key, value = (None if isinstance(c, SchemaCodec) else c for c in (key_deserializer, value_deserializer))
+        RecordDeserializer(key, value)  # raises for a wrong codec
         age_ms = inf if max_age_ms is None else to_ms(max_age_ms)
         if not age_ms >= _MIN_AGE_MS:
             raise UsageError(f"max_age_ms must be at least {_MIN_AGE_MS} or None, not {max_age_ms!r}")

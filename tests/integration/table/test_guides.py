@@ -1,11 +1,11 @@
 """Runs the guides' tables, and their recipes for urgent jobs, event streams and webhooks."""
 
-import ast
 import asyncio
 import json
 import re
 import subprocess
 import sys
+import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -35,7 +35,8 @@ def blocks(page, heading):
 
 
 async def run(source, **names):
-    await eval(compile(source, "guide", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), {"flyq": flyq, **names})
+    exec("async def example():\n" + textwrap.indent(source, "    "), scope := {"flyq": flyq, **names})
+    await scope["example"]()
 
 
 async def test_the_compaction_guide(client, capsys):

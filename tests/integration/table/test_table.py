@@ -1,9 +1,11 @@
 """The asyncio table on one broker."""
 
 import asyncio
+import contextlib
 import dataclasses
 import gc
 import json
+import shutil
 import weakref
 import zlib
 
@@ -151,9 +153,9 @@ class Price:
     cents: int
 
 
-async def test_schemas(client):
+async def test_schemas(client, flyq_broker):
     keys, values = codecs.schema(Product), codecs.schema(Price)
-    async with flyq.connect([f"{host}:{port}" for host, port in client._bootstrap]) as writer:
+    async with flyq.connect(flyq_broker.bootstrap_servers) as writer:
         producer = writer.producer(key_serializer=keys, value_serializer=values)
         await producer.send_and_wait("t", Price(1), key=Product("tea"))
         async with client.table(
@@ -288,7 +290,7 @@ async def test_a_lookup_notices_the_age_without_the_event_loop(client, monkeypat
 
 async def test_it_recovers_from_an_outage(tmp_path):
     (port,) = free_ports(1)
-    settings = {"listen.port": port, "storage.data_dir": str(tmp_path)}
+    settings = {"listen.port": port, "broker.data_dir": str(tmp_path)}
     async with FlyqBroker(settings) as broker:
         await broker.aio.create_topic("t", configs=COMPACT)
         await (client := flyq.connect(broker.bootstrap_servers)).start()
@@ -336,3 +338,89 @@ async def test_only_mixed_placements_cost_memory(client):
             assert table[key] == b"new"
     async with client.table("t") as table:
         assert table == dict.fromkeys(keys, b"new")
+
+
+async def test_a_deleted_topic_makes_iteration_raise_until_it_is_back(client, write):
+    await write(a=b"1")
+    async with client.table("t", max_age_ms=500) as table:
+        feed = table.changes()
+        await client.admin.delete_topics(["t"])
+        await until(lambda: client.events.counts["table_reloading"] > 1)
+        with pytest.raises(TableStale, match="no topic 't'"):
+            await anext(feed)
+        await client.admin.create_topics({"t": {"configs": COMPACT}})
+        await until(lambda: table.age < 0.25 and table == {})
+        assert await take(feed, 1) == [(b"a", "deleted")]
+
+
+async def test_loading_ends_although_a_log_ends_without_a_record(client, write):
+    await write(a=b"1", b=b"2")
+    await write(a=None, b=None)
+    await compact(client)
+    with contextlib.suppress(ZeroDivisionError):
+        async with (producer := client.producer(transactional_id="w")).transaction():
+            await producer.send_and_wait("t", b"aborted", key=b"a")
+            raise ZeroDivisionError
+    async with client.table("t") as table:
+        assert table == {}
+    ends = await client.admin.list_offsets({TopicPartition("t", number): "latest" for number in (0, 1)})
+    await client.admin.delete_records({tp: end.offset for tp, end in ends.items()})
+    async with client.table("t") as table:
+        await table.wait_for(await write(c=b"3"))
+        assert table == {b"c": b"3"}
+
+
+async def test_loading_and_catching_up_end_despite_continuous_transactions(client):
+    producer, committed = client.producer(transactional_id="w"), []
+
+    async def keep_writing():
+        while not is_done:
+            async with producer.transaction():
+                for key in (b"a", b"b", b"c", b"d"):
+                    await producer.send("t", b"%d" % len(committed), key=key)
+            committed.append(len(committed))
+
+    is_done, writing = False, asyncio.create_task(keep_writing())
+    await until(lambda: committed)
+    async with client.table("t", value_deserializer=int) as table:
+        for _ in range(10):
+            latest = committed[-1]
+            await table.catch_up()
+            assert len(table) == 4 and min(table.values()) >= latest
+    is_done = True
+    await writing
+    assert not client.events.counts["table_reloading"]
+
+
+async def test_records_that_are_deleted_during_the_load(client, write, monkeypatch):
+    written = await write(a=b"1")
+    apply = follower.Follower._apply
+
+    async def apply_after_deletion(self, records):
+        await client.admin.delete_records({TopicPartition("t", written.partition): 1})
+        await apply(self, records)
+
+    monkeypatch.setattr(follower.Follower, "_apply", apply_after_deletion)
+    async with client.table("t") as table:
+        assert table == {}
+
+
+async def test_records_that_a_broker_has_lost_disappear(tmp_path):
+    (port,) = free_ports(1)
+    settings = {"listen.port": port, "broker.data_dir": str(tmp_path / "data")}
+    async with FlyqBroker(settings) as broker:
+        await broker.aio.create_topic("t", configs=COMPACT)
+        await broker.aio.send("t", b"1", key=b"kept")
+    shutil.copytree(tmp_path / "data", tmp_path / "old", ignore=shutil.ignore_patterns("ballast"))
+    async with FlyqBroker(settings) as broker:
+        await broker.aio.send("t", b"1", key=b"lost")
+        await (client := flyq.connect(broker.bootstrap_servers)).start()
+        await (table := client.table("t")).start()
+    try:
+        async with FlyqBroker(settings | {"broker.data_dir": str(tmp_path / "old")}) as broker:
+            for key in (b"new", b"newer"):
+                await broker.aio.send("t", b"1", key=key)
+            await table.catch_up()
+            assert sorted(table) == [b"kept", b"new", b"newer"]
+    finally:
+        await client.aclose()
