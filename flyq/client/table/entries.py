@@ -5,13 +5,15 @@ from __future__ import annotations
 import zlib
 from typing import Any
 
+from fastcrc.crc32 import iscsi
+
 from flyq.client.table.versions import Version, Versions
 from flyq.host import raw
-from flyq.records.partitioner import crc32c, murmur2
+from flyq.records.partitioner import murmur2
 
 DELETED: Any = object()
 """Stands for the value of a key that has none. A codec may return None."""
-_CRC32C = crc32c
+_CRC32C = iscsi
 _ENTRY_BYTES = 130
 _VERSION_BYTES = 200
 

@@ -19,7 +19,7 @@ from flyq.host.allocator import release_freed_memory
 from flyq.model.errors import FlyqError, InvalidConfig, TableTooLarge, UnknownTopic, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
-from flyq.model.messages.core import AT_LATEST, DescribeTopicsRequest, DescribeTopicsResponse
+from flyq.model.messages.core import AT_LATEST, AT_MAX_TIMESTAMP, DescribeTopicsRequest, DescribeTopicsResponse
 from flyq.model.settings.topic_config import BUILT_IN_RETENTION, parse_topic_config
 from flyq.protocol import apis
 
@@ -50,6 +50,10 @@ class Follower:
         self._starts: dict[TopicPartition, int] = {}
         self._compacted_to: dict[tuple[TopicPartition, int], int] = {}
         """By partition and broker, the offset below which tombstones had no values left when loading began."""
+        self._newest: dict[TopicPartition, int] = {}
+        """The highest timestamp of each partition."""
+        self.interrupted: dict[TopicPartition, int] = {}
+        """The value of `_newest` when a partition's fetch failed, until `check` has found that record again."""
         self._advanced = asyncio.Event()
 
     async def load(self, *, compares_partitions: bool) -> None:
@@ -70,6 +74,9 @@ class Follower:
         read = await read_to_end(consumer, tps, new_read=CompleteRead)
         while not read.is_done:
             await self._apply(await read.poll())
+        newest = await list_offsets(self._cluster, dict.fromkeys(tps, AT_MAX_TIMESTAMP))
+        raise_first_error(newest)
+        self._newest = {tp: each.timestamp for tp, each in newest.items() if not isinstance(each, FlyqError)}
         if self.entries.size > _LARGE_BYTES:
             release_freed_memory()  # of the fetch buffers, and of the dict's earlier sizes
         for tp, position in read.follow_on().items():
@@ -88,6 +95,11 @@ class Follower:
             found = await self._consumer.getmany()
             states = fetcher.state.partitions.items()
             moved = [(tp, s.position, s.high_watermark) for tp, s in states if s.position > self.progress[tp].position]
+            for tp, records in found.items():
+                self._newest[tp] = max(self._newest[tp], *[record.timestamp for record in records])
+            for tp, state in states:
+                if state.last_retriable_error is not None and self._newest[tp] >= 0:
+                    self.interrupted.setdefault(tp, self._newest[tp])
             for records in found.values():
                 await self._apply(records)
             for tp, position, high_watermark in moved:
@@ -126,6 +138,7 @@ class Follower:
         self._check_identity()
         if starts != self._starts:
             raise ReloadNeeded("records were deleted")
+        await self._check_interruptions()
         try:
             async with asyncio.timeout(self._cluster.settings.request_timeout_ms / 1000):
                 for tp, end in ends.items():
@@ -143,6 +156,14 @@ class Follower:
             view = self._cluster.cache.topics.get(self._topic)
             is_same = view is not None and view.topic_id == self._topic_id
             raise ReloadNeeded("partitions were added" if is_same else "the topic was recreated")
+
+    async def _check_interruptions(self) -> None:
+        """Brokers that start from old copies of all their disks repeat leader epochs, so no fetch reports the loss."""
+        expected = dict(self.interrupted)
+        for tp, found in (await self._consumer._offsets_for_times(expected)).items():
+            if found is None or found.timestamp != expected[tp]:
+                raise ReloadNeeded(f"{tp} may have lost records")
+            del self.interrupted[tp]
 
     async def _check_gaps(self) -> bool:
         suspects = {tp: each.complete for tp, each in self.progress.items() if each.verified < each.complete}

@@ -138,9 +138,10 @@ class Loader:
         return TableStale(f"{message}: the brokers are slow, or its event loop was blocked")
 
     def progress(self, tp: TopicPartition) -> Progress | None:
-        """Return None if the partition is not being followed in the current topic."""
-        follower = self.follower
-        return follower.progress.get(tp) if follower is not None and follower.is_current_topic else None
+        """Return None if the follower's offsets may not be those of the current log."""
+        if (follower := self.follower) is None or not follower.is_current_topic or tp in follower.interrupted:
+            return None
+        return follower.progress.get(tp)
 
     def subscribe(self) -> Backlog:
         """Return a backlog that gets the changes until it is garbage collected."""

@@ -293,6 +293,7 @@ async def test_it_recovers_from_an_outage(tmp_path):
     settings = {"listen.port": port, "broker.data_dir": str(tmp_path)}
     async with FlyqBroker(settings) as broker:
         await broker.aio.create_topic("t", configs=COMPACT)
+        await broker.aio.send("t", b"0", key=b"a")
         await (client := flyq.connect(broker.bootstrap_servers)).start()
         await (table := client.table("t", max_age_ms=500)).start()
         feed = table.changes()
@@ -304,7 +305,7 @@ async def test_it_recovers_from_an_outage(tmp_path):
         async with FlyqBroker(settings) as broker:
             await broker.aio.send("t", b"1", key=b"a")
             await until(lambda: table.age < 0.25 and table == {b"a": b"1"})
-            assert await take(feed, 1) == [(b"a", b"1")]
+            assert await take(feed, 1) == [(b"a", b"1")] and not client.events.counts["table_reloading"]
     finally:
         await client.aclose()
     assert table.is_closed and [change async for change in feed] == []
