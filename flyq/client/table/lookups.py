@@ -53,8 +53,8 @@ class Lookups:
     _published: Published
 
     def _checked_values(self) -> dict[Any, Any]:
-        """Return the published values, or raise the reason why they must not be used."""
-        raise NotImplementedError
+        """Subclass hook: return the published values, or raise the reason why they must not be used."""
+        raise UsageError("the table is not loaded")
 
     def _values(self) -> dict[Any, Any]:
         published: Published = self._published

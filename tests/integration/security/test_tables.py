@@ -18,9 +18,10 @@ async def test_a_table_needs_only_read(secure):
             await producer.send_and_wait("t", b"1", key=b"a")
         with pytest.raises(NotAuthorized):
             await client.table("u").start()
+        async with client.table("t") as table:
+            assert table == {b"a": b"1"}
         async with client.table("t", max_age_ms=500) as table:
-            await until(lambda: table.age < 0.25 and table == {b"a": b"1"})
-            await operator.admin.delete_acls(acls)
+            await operator.admin.alter_acls(remove=acls)
             await until(lambda: client.events.counts["table_reloading"] > 1 and table.age > 0.5)
             with pytest.raises(TableStale, match="User:reader"):
                 table[b"a"]

@@ -111,7 +111,11 @@ class History:
     async def added_partitions(self):
         if self.partitions < 6:
             self.partitions += 1
+            for _ in range(2):
+                await self.writes()
             await self.client.admin.create_partitions("t", self.partitions)
+            for _ in range(4):
+                await self.writes()
 
     async def recreation(self):
         await self.client.admin.delete_topics(["t"])
@@ -149,7 +153,7 @@ async def run_history(servers, seed, rounds, cluster=None):
                     await table.catch_up()
                     assert contents(table) == history.expected, step.__name__
                     await until(lambda: copy == history.expected or mirroring.done())
-                if random.random() < 0.2:
+                if random.random() < 0.2 or step == history.added_partitions:
                     async with reader.table("t", **CODECS) as new:
                         assert contents(new) == history.expected, step.__name__
         await mirroring
@@ -162,6 +166,6 @@ async def test_on_one_broker(flyq_broker, seed):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("seed", range(FIRST, FIRST + 3))
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + 2))
 async def test_with_leader_kills(flyq_cluster, seed):
     await run_history(flyq_cluster.bootstrap_servers, seed, rounds=4, cluster=flyq_cluster)

@@ -28,12 +28,18 @@ from flyq.errors import (
 from flyq.host.clock import boot_time
 from flyq.host.ports import free_ports
 from flyq.testing import FlyqBroker
-from tests.support.waiting import until
+from tests.support.waiting import block_until, until
 
 pytestmark = pytest.mark.slow
 
 COMPACT = {"cleanup.policy": "compact"}
 TEXT = {"key_deserializer": bytes.decode}
+
+
+def contents(table):
+    """Return None while the table is stale."""
+    with contextlib.suppress(TableStale):
+        return table.snapshot()
 
 
 async def take(iterator, count):
@@ -117,7 +123,7 @@ async def test_it_becomes_stale_while_retention_applies(client, write):
         with pytest.raises(TableStale, match="retention would drop keys"):
             table[b"a"]
         await client.admin.alter_configs("t", COMPACT)
-        await until(lambda: table.age < 0.25 and table[b"a"] == b"1")
+        await until(lambda: contents(table) == {b"a": b"1"})
 
 
 async def test_a_malformed_record_affects_only_its_key(client, write):
@@ -276,15 +282,16 @@ async def test_an_open_transaction_counts_towards_the_age(client, write):
             await until(lambda: table.age > 0.5 and table._loader.follower.delay)
             with pytest.raises(TableStale, match="open transaction"):
                 await table.catch_up()
-        await until(lambda: table.age < 0.25 and table == {b"a": b"2"})
+        await until(lambda: contents(table) == {b"a": b"2"})
         assert not client.events.counts["table_reloading"]
 
 
 async def test_a_lookup_notices_the_age_without_the_event_loop(client, monkeypatch):
     async with client.table("t") as table, client.table("t", max_age_ms=None) as unlimited:
+        assert len(table) == 0
         monkeypatch.setattr(loader, "boot_time", lambda: boot_time() + 121)
         with pytest.raises(TableStale, match=r"s old \(max_age_ms=120000\)"):
-            len(table)
+            block_until(lambda: len(table))
         assert len(unlimited) == 0
 
 
@@ -304,7 +311,7 @@ async def test_it_recovers_from_an_outage(tmp_path):
             table.get(b"a")
         async with FlyqBroker(settings) as broker:
             await broker.aio.send("t", b"1", key=b"a")
-            await until(lambda: table.age < 0.25 and table == {b"a": b"1"})
+            await until(lambda: contents(table) == {b"a": b"1"})
             assert await take(feed, 1) == [(b"a", b"1")] and not client.events.counts["table_reloading"]
     finally:
         await client.aclose()
@@ -350,7 +357,7 @@ async def test_a_deleted_topic_makes_iteration_raise_until_it_is_back(client, wr
         with pytest.raises(TableStale, match="no topic 't'"):
             await anext(feed)
         await client.admin.create_topics({"t": {"configs": COMPACT}})
-        await until(lambda: table.age < 0.25 and table == {})
+        await until(lambda: contents(table) == {})
         assert await take(feed, 1) == [(b"a", "deleted")]
 
 
