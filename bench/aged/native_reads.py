@@ -31,7 +31,7 @@ from flyq.model.messages.log_level import DescribeLogLevelRequest
 from flyq.model.messages.managed import DescribeManagedRequest
 from flyq.model.messages.reassignment import ListReassignmentsRequest
 from flyq.model.messages.registry import DescribeSchemasRequest
-from flyq.model.messages.share import DescribeJobsRequest
+from flyq.model.messages.share import DescribeCancellationsRequest, DescribeJobsRequest
 from flyq.model.security import Operation, ResourceKind
 from flyq.net.client import ClientConnection
 
@@ -85,6 +85,7 @@ CASES: dict[str, Callable[[Subjects], m.Message]] = {
     "describe_history": lambda _: DescribeHistoryRequest(groups=True, dead_letters=True),
     "describe_indexes": lambda on: i.DescribeIndexesRequest(_refs(on)),
     "describe_jobs": lambda on: DescribeJobsRequest(QUEUE.encode(), _refs(on, LONG_TOPIC)),
+    "describe_cancellations": lambda _: DescribeCancellationsRequest(QUEUE.encode(), b"key"),
     "describe_client_problems": lambda _: ClientProblemsRequest(),
     "list_clients": lambda _: ListClientsRequest(),
     "describe_log_level": lambda _: DescribeLogLevelRequest(),

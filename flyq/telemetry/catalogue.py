@@ -271,7 +271,8 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "Like `flyq_queue_retention_ratio`, but a scheduled job that is due before it expires does not raise "
                "it above 0.5", ("group", "topic"), "above 0.5"),
         Metric("flyq_queue_outcomes_total", COUNTER,
-               "Jobs `delivered`, `accepted`, `released`, `expired`, `dead_lettered` by the broker, `dropped`, or "
+               "Jobs `delivered`, `accepted`, `released`, `expired`, `cancelled`, `dead_lettered` by the broker, "
+               "`dropped`, or "
                "`removed` by retention", ("group", "outcome"), "`dropped` or `removed` increases"),
         Metric("flyq_dead_letters_waiting", GAUGE,
                "Dead letters that are neither replayed nor discarded; reported by the partition leader", _PARTITION,

@@ -38,6 +38,7 @@ from flyq.broker.services.missing_topics import MissingTopicCheck
 from flyq.broker.services.policies import audit, quotas
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
+from flyq.broker.services.queues.cancellation import describe_cancellations
 from flyq.broker.services.queues.service import Queues
 from flyq.broker.services.reads.list_offsets import list_offsets
 from flyq.broker.services.reads.lookup import lookup
@@ -535,6 +536,15 @@ _DECLARED = (
     ServiceOperation(
         "describe_jobs", sh.DescribeJobsRequest, sh.DescribeJobsResponse, lambda d: d.queues.describe_jobs,
         acl.DESCRIBE_JOBS, quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
+    ),
+    ServiceOperation(
+        "cancel_job", sh.CancelJobRequest, sh.CancelJobResponse, lambda d: _bind(d.queues.cancel_job, d.fetch.fetch),
+        acl.CANCEL_JOB, quotas.RATES, audit.CANCEL_JOB, Routing.LEADER,
+    ),
+    ServiceOperation(
+        "describe_cancellations", sh.DescribeCancellationsRequest, sh.DescribeCancellationsResponse,
+        lambda d: _bind(describe_cancellations, d.cluster, d.authorizer),
+        acl.FILTERED_BY_HANDLER, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "kafka_share_heartbeat", sh.KafkaShareHeartbeatRequest, g.GroupHeartbeatResponse,

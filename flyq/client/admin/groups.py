@@ -27,12 +27,21 @@ from flyq.client.settings import id_bytes
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable, OffsetOutOfRange, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
+from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST, MAX_PAUSE_REASON
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import AT_LATEST, PartitionRef, Result
 from flyq.model.messages.departures import Departure
 from flyq.model.messages.pause import PauseInfo
-from flyq.model.messages.share import DescribeJobsResponse, PartitionJobs
+from flyq.model.messages.share import (
+    CancelJobRequest,
+    CancelJobResponse,
+    CancelJobResult,
+    CancelledJob,
+    DescribeCancellationsRequest,
+    DescribeJobsResponse,
+    JobRef,
+    PartitionJobs,
+)
 from flyq.model.reports.lag_rows import committed_offsets, partition_lags
 from flyq.model.reports.queue_jobs import QueueJobs, jobs_request, merge_jobs
 from flyq.protocol import apis
@@ -208,6 +217,67 @@ class GroupAdmin(TopicAdmin):
         if raise_errors:
             raise_first_error(results)
         return merge_jobs(results, template)
+
+    async def cancel_job(
+        self,
+        group: GroupName,
+        partition: TopicPartition,
+        offset: int,
+        *,
+        reason: str = "",
+        dry_run: bool = False,
+    ) -> CancelledJob:
+        """Cancel a queue's waiting, scheduled or retrying job, so that no worker receives it. It is safe to repeat.
+
+        Args:
+            group: The group ID.
+            partition: The job's topic and partition.
+            offset: The job's offset.
+            reason: Why it is cancelled, for the audit log, in at most 500 characters.
+            dry_run: Validate the request without applying it.
+
+        Returns:
+            The job, with the `attempts` that it had used. If `may_have_started` is true, a worker may have received it
+            without a result being known, as before a change of the partition's leader.
+
+        Raises:
+            InvalidRecordState: It is too late. `details["state"]` is `running` or `finished`.
+            OffsetOutOfRange: The partition has no job at this offset.
+            UnknownGroup: No worker has joined the group.
+            WrongGroupType: The group is not a queue.
+            InvalidRequest: No worker has fetched from the partition, or a broker is too old.
+        """
+        if offset < 0:
+            raise UsageError(f"an offset cannot be negative, as {offset} is")
+        if len(reason) > MAX_PAUSE_REASON:
+            raise UsageError(f"a reason can have at most {MAX_PAUSE_REASON} characters, not {len(reason)}")
+        tp, group_id = TopicPartition(*partition), id_bytes("group", group)
+
+        async def send(connection: Connection, refs: list[LeaderRef]) -> list[CancelJobResult]:
+            request = CancelJobRequest(group_id, [JobRef(refs[0].topic_id, tp.partition, offset)], reason, dry_run)
+            response, _ = await self._cluster.request(connection, apis.CANCEL_JOB, request, CancelJobResponse)
+            return response.partitions
+
+        result = (await request_leaders(self._cluster, [tp], send))[tp]
+        if isinstance(result, FlyqError):
+            raise result
+        return CancelledJob(*tp, offset, result.time_ms, result.attempts, result.may_have_started)
+
+    async def cancelled_jobs(self, group: GroupName, key: str | bytes) -> list[CancelledJob]:
+        """List a queue's cancelled jobs that have a key, in the topics that the user may describe.
+
+        Args:
+            group: The group ID.
+            key: The key of the jobs' records.
+
+        Returns:
+            The jobs among each partition's last 2,000 cancellations.
+
+        Raises:
+            UnknownApi: The broker is too old to cancel jobs.
+        """
+        request = DescribeCancellationsRequest(id_bytes("group", group), key.encode() if isinstance(key, str) else key)
+        return (await self._executor.read(apis.DESCRIBE_CANCELLATIONS, request)).jobs
 
     async def delete_groups(
         self,

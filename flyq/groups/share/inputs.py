@@ -9,7 +9,7 @@ from flyq.metadata.image.group_configs import numeric_config
 from flyq.metadata.image.group_image import MemberState, OffsetsPartition
 from flyq.metadata.image.share_configs import DELIVERY_LIMIT, LOCK_MS, MAX_LOCKS, RENEWALS
 from flyq.model.errors import FlyqError
-from flyq.model.limits import MAX_OFFSETS_PARTITION_BYTES, MAX_UNFINISHED_RECORDS
+from flyq.model.limits import MAX_CANCELLED_JOBS, MAX_OFFSETS_PARTITION_BYTES, MAX_UNFINISHED_RECORDS
 
 ShareKey: TypeAlias = tuple[bytes, int, int]
 """(group, topic id, partition)"""
@@ -50,6 +50,11 @@ def has_room_for_pages(offsets: OffsetsPartition) -> bool:
     return offsets.size < MAX_OFFSETS_PARTITION_BYTES // 4
 
 
+def cancellation_limit(offsets: OffsetsPartition) -> int:
+    """Return the number of remembered cancellations at which a partition's list stops growing (Q19)."""
+    return MAX_CANCELLED_JOBS if has_room_for_pages(offsets) else MAX_UNFINISHED_WHEN_FULL
+
+
 class Demand(NamedTuple):
     """What a fetch wants from one partition. An `attempts` of 0 means the group's limit.
 
@@ -63,6 +68,15 @@ class Demand(NamedTuple):
     fetch_id: int = 0
     member: MemberState | None = None
     whole_batches: bool = False
+
+
+class JobRecord(NamedTuple):
+    """A job's record, which was written in leader epoch `epoch`, and read from the log in `read_epoch`."""
+
+    offset: int
+    key_hash: bytes
+    epoch: int
+    read_epoch: int
 
 
 class Span(NamedTuple):

@@ -29,7 +29,7 @@ from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.controller.group_membership import coordinator_draft, groups_of
 from flyq.metadata.controller.group_pauses import check_released, without_pause
-from flyq.metadata.controller.group_type import complete_state, current_epoch, make_share_group
+from flyq.metadata.controller.group_type import complete_state, current_epoch, make_share_group, state_after_reset
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -234,7 +234,7 @@ def _reset(
     if code := check_partition_exists(image, key):
         error_type = UnknownTopicId if code == UnknownTopicId.code else UnknownPartition
         raise error_type(f"partition {key[0]}/{key[1]} does not exist")
-    share = share and complete_state(image, share, current)
+    share = complete_state(image, share, current) if share else state_after_reset(image, key, reset.offset, current)
     epoch = current_epoch(image, key) if group.share else reset.leader_epoch
     member = MOVED_MEMBER if command.pause else b""
     group.write(

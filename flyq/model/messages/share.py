@@ -9,10 +9,11 @@ from typing import Annotated, ClassVar
 
 from msgspec import Meta, Struct, field
 
-from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MAX_UNFINISHED_RECORDS, MIB
+from flyq.model.limits import MAX_LOOKUP_VALUE, MAX_PARTITIONS_PER_REQUEST, MAX_UNFINISHED_RECORDS, MIB
 from flyq.model.messages.core import Formats, Id, Message, Millis, Number, PartitionRef, PartitionResult, Size
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupId, MemberId
 from flyq.model.messages.kafka_group import ConsumerHeartbeatRequest
+from flyq.model.messages.pause import Reason
 
 ACCEPT, RELEASE, REJECT, RENEW, RETURN = 1, 2, 3, 4, 5
 """Values of `Acknowledgement.action`. The first four are Kafka's. `RETURN` releases without using an attempt."""
@@ -175,6 +176,66 @@ class DescribeJobsResponse(Message):
     """One result per partition, in request order."""
 
     partitions: list[PartitionJobs] = field(default_factory=list)
+
+
+class JobRef(PartitionRef):
+    """The job at an offset."""
+
+    offset: Id
+
+
+class CancelJobRequest(Message):
+    """Cancels one waiting job at its leader, which responds once that is stored (Q19). It is safe to repeat.
+
+    The result's error is `InvalidRecordState` if it is too late. The detail `state` is then `running` or `finished`.
+    """
+
+    group: GroupId
+    partitions: Annotated[list[JobRef], Meta(min_length=1, max_length=1)]
+    reason: Reason = ""
+    dry_run: bool = False
+
+
+class CancelJobResult(PartitionResult):
+    """The fields are those of `CancelledJob`."""
+
+    time_ms: int = 0
+    attempts: int = 0
+    may_have_started: bool = False
+
+
+class CancelJobResponse(Message):
+    """One result."""
+
+    partitions: list[CancelJobResult] = field(default_factory=list)
+
+
+class CancelledJob(Message):
+    """A job that was cancelled at `time_ms`, after `attempts` attempts, and that is not delivered again.
+
+    With `may_have_started`, a worker may have run it or still be running it: a lock has ended without a result, or
+    the job was already waiting under an earlier leader, whose last deliveries may not have been stored.
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    time_ms: int
+    attempts: int
+    may_have_started: bool
+
+
+class DescribeCancellationsRequest(Message):
+    """Lists a share group's cancelled jobs that have this key, in the topics that the client may describe."""
+
+    group: GroupId
+    key: Annotated[bytes, Meta(max_length=MAX_LOOKUP_VALUE)]
+
+
+class DescribeCancellationsResponse(Message):
+    """The jobs that the group still remembers."""
+
+    jobs: list[CancelledJob] = field(default_factory=list)
 
 
 class SessionLocks(Struct, eq=False):

@@ -126,12 +126,12 @@ class PageReader:
             return limit
         return min(limit, self._base_offset + min(map(self._offsets.__getitem__, rows)))
 
-    def due_ms_of(self, offset: int) -> int | None:
-        """Return the due time of a record, or None if it is not in this page."""
+    def run_of(self, offset: int) -> Run | None:
+        """Return a record, or None if it is not in this page."""
         relative = offset - self._base_offset
         if relative < 0 or relative not in self._offsets or (row := self._offsets.index(relative)) not in self._rows:
             return None
-        return self._base_ms + self._times[row]
+        return next(self.runs_at([row]))
 
     def runs_at(self, rows: Sequence[int]) -> Iterator[Run]:
         """Yield the records in some rows, as one run each."""

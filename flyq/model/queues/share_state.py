@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from flyq.model.errors import InvalidRequest, OffsetConflict
 from flyq.model.limits import MAX_PARKED_RECORDS, MAX_UNFINISHED_RECORDS
 from flyq.model.messages.offset import ShareState
+from flyq.model.queues.cancellations import decode_cancellations, encode_cancellations
 from flyq.model.queues.share_pages import PageReader, read_pages
 from flyq.model.queues.share_runs import LOCK_STATES, Run, decode_runs, delayed_runs, encode_runs, runs_below
 
@@ -31,8 +32,9 @@ def delays_of(state: ShareState, wall_ms: int) -> Delays:
 
 def first_due_ms(offset: int, state: ShareState) -> int | None:
     """Return the due time of the oldest unfinished record, which is at the stored `offset`."""
-    times = [run.due_ms for run in decode_runs(offset, state) if run.first == offset]
-    return next(filter(None, times or (page.due_ms_of(offset) for page in read_pages(state.pages))), None)
+    runs = [run for run in decode_runs(offset, state) if run.first == offset]
+    found = runs or (page.run_of(offset) for page in read_pages(state.pages))
+    return next((run.due_ms for run in found if run is not None and run.due_ms), None)
 
 
 def with_scheduled(offset: int, state: ShareState, wall_ms: int) -> ShareState:
@@ -74,9 +76,11 @@ def restored_state(offset: int, state: ShareState, log_end: int) -> tuple[int, S
         if run.state in LOCK_STATES:
             run.give_back()
     first_parked = min((page.first for page in pages), default=None)
+    cancelled = encode_cancellations(decode_cancellations(state.cancelled, log_end)) or None
     offset, state = encode_runs(runs, min(state.next, log_end), sum(map(len, pages)), first_parked)
     # A restored entry counts its checkpoints from 1 again, so its pages need numbers that no checkpoint has.
-    return offset, replace(state, pages=tuple(replace(each.page, number=-n) for n, each in enumerate(pages, 1)))
+    renumbered = tuple(replace(each.page, number=-n) for n, each in enumerate(pages, 1))
+    return offset, replace(state, pages=renumbered, cancelled=cancelled)
 
 
 def _validate_pages(state: ShareState, runs: Sequence[Run]) -> None:

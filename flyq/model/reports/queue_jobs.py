@@ -10,7 +10,7 @@ import msgspec
 from flyq.model.errors import FlyqError, InvalidRequest, WrongGroupType, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import GroupInfo
-from flyq.model.messages.share import MAX_LISTED_JOBS, DescribeJobsRequest, PartitionJobs
+from flyq.model.messages.share import MAX_LISTED_JOBS, CancelledJob, DescribeJobsRequest, PartitionJobs
 from flyq.model.names import group_text, member_text
 
 LISTED_STATES = ("running", "retrying", "scheduled")
@@ -84,6 +84,14 @@ def merge_jobs(results: Mapping[TopicPartition, PartitionJobs | FlyqError], requ
             jobs += [QueueJob(*tp, **msgspec.structs.asdict(job)) for job in result.jobs]
     jobs.sort(key=lambda job: (job.state != "running", job.retry_in_ms if request.is_by_due_time else -job.age_ms))
     return QueueJobs(jobs[: request.limit], total, errors)
+
+
+def cancellation_text(job: CancelledJob, *, dry_run: bool) -> str:
+    text = "would be cancelled" if dry_run else "cancelled"
+    text += f" after {job.attempts} attempt{'s' * (job.attempts > 1)}" if job.attempts else ""
+    if job.may_have_started:
+        text += "; it may already have started, because a lock has expired or the partition's leader has changed"
+    return text
 
 
 def jobs_document(found: QueueJobs) -> dict[str, Any]:

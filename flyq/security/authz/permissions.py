@@ -17,7 +17,7 @@ from flyq.model.messages.kafka_admin import ConfigResource, ResourceConfigs
 from flyq.model.messages.kafka_cluster import ReplicaProducers
 from flyq.model.messages.kafka_group import NamedOffset
 from flyq.model.messages.pause import PauseGroupRequest, ResumeGroupRequest
-from flyq.model.messages.share import PartitionJobs, ShareAcknowledgeResult
+from flyq.model.messages.share import CancelJobRequest, PartitionJobs, ShareAcknowledgeResult
 from flyq.model.security import CLUSTER, Operation, ResourceKind, resource_name
 
 Need: TypeAlias = tuple[Operation, ResourceKind, str | int]
@@ -188,7 +188,7 @@ def _group_member_needs(message: Any) -> Iterable[Need]:
     return [(Operation.READ, ResourceKind.GROUP, resource_name(message.group)), *topics]
 
 
-def _reset_offsets_needs(message: o.ResetOffsetsRequest) -> Iterable[Need]:
+def _reset_offsets_needs(message: o.ResetOffsetsRequest | CancelJobRequest) -> Iterable[Need]:
     topics = [(Operation.READ, ResourceKind.TOPIC, ref.topic_id) for ref in message.partitions]
     return [(Operation.ALTER, ResourceKind.GROUP, resource_name(message.group)), *topics]
 
@@ -256,6 +256,7 @@ COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(
 COMMIT_NAMED_OFFSETS = named_offsets(Operation.READ, Operation.READ)._replace(request_key="group")
 SHARE_ACKNOWLEDGE = per_partition(Operation.READ, ShareAcknowledgeResult)._replace(whole=COMMIT_OFFSETS.whole)
 DESCRIBE_JOBS = per_partition(Operation.DESCRIBE, PartitionJobs)._replace(whole=on_group(Operation.DESCRIBE).whole)
+CANCEL_JOB = Permission(_reset_offsets_needs)
 ALTER_GROUP = Permission(_alter_group_needs)
 RESET_OFFSETS = Permission(_reset_offsets_needs)
 PAUSE_GROUP = Permission(_pause_group_needs)

@@ -14,7 +14,8 @@ from django.tasks.exceptions import InvalidTask, InvalidTaskBackend
 from flyq import sync
 from flyq.client.records import ConsumerRecord
 from flyq.model.dead_letters import FailureHeaders
-from flyq.model.errors import UnknownTopic
+from flyq.model.errors import UnknownApi, UnknownTopic
+from flyq.tasks import TaskCancelled
 from flyq.tasks.django.discovery import find_task
 from flyq.tasks.django.options import TICK_INDEX, Options
 from flyq.tasks.messages import TICK_SEPARATOR, Event, Job
@@ -83,14 +84,17 @@ def result_of(task: Task, job: Job, events: Sequence[Event]) -> TaskResult:
 
 
 def read_events(client: sync.Client, options: Options, job_id: str) -> list[Event]:
-    """Return the job's events in order. A killed task writes no outcome, so its dead letter counts as one."""
+    """Return the job's events in order. A killed or cancelled task writes no outcome, so one is derived."""
 
     def stored() -> list[Event]:
         values = [record.value for record in _lookup(client, options.result_topic, "key", job_id)]
         return [Event.decode(value) for value in dict.fromkeys(reversed(values))]  # a worker may repeat a write
 
     events = stored()
-    if not events or _is_finished(_effective(events)) or (failed := _dead_letter(client, options, job_id)) is None:
+    if not events or _is_finished(_effective(events)):
+        return events
+    endings = [*filter(None, [_dead_letter(client, options, job_id)]), *_cancellations(client, options, job_id, events)]
+    if (failed := max(endings, key=lambda event: event.offset or 0, default=None)) is None:
         return events
     events = stored()  # the task's own outcome precedes its letter, and may have arrived meanwhile
     was_replayed = any((event.offset or 0) > (failed.offset or 0) for event in events)
@@ -107,6 +111,17 @@ def _dead_letter(client: sync.Client, options: Options, job_id: str) -> Event | 
             error = kind, failure.traceback or failure.error or ""
             return Event("FAILED", letter.timestamp / 1000, failure.source_offset or 0, error=error)
     return None
+
+
+def _cancellations(client: sync.Client, options: Options, job_id: str, events: Sequence[Event]) -> Iterator[Event]:
+    schedule = job_id.rpartition(TICK_SEPARATOR)[0]
+    with suppress(UnknownApi):  # no job can be cancelled while an older broker runs
+        for job in client.admin.cancelled_jobs(options.prefix, schedule or job_id):
+            # All jobs of a schedule have the same key.
+            if not schedule or any(event.offset == job.offset for event in events):
+                path = f"{TaskCancelled.__module__}.{TaskCancelled.__qualname__}"
+                error = path, f"{path}: the task was cancelled; the audit log has the user and the reason\n"
+                yield Event("FAILED", job.time_ms / 1000, job.offset, error=error)
 
 
 def _lookup(client: sync.Client, topic: str, field: str, value: str) -> Iterator[ConsumerRecord]:

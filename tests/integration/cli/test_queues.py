@@ -183,3 +183,15 @@ def test_settings_are_changed_and_shown(flyq, address, topic):
         assert f"{key}  120000".encode() in groups("describe", topic).out
         assert b"changed" in groups("alter", topic, "--remove", key).out
         assert key.encode() not in groups("describe", topic).out
+
+
+async def test_cancel_reports_each_job(flyq, address, topic):
+    cancel = partial(asyncio.to_thread, flyq, "admin", "groups", "cancel", topic, topic)
+    counts = JobCounts(waiting=0, running=1, retrying=1, dead=0, at_limit=False, not_due=1, scheduled=0)
+    async with queue(address, topic, [b"hang", b"fail"], counts, 2) as client:
+        result = await cancel("0:0", "0:1", "--reason=duplicate")
+        assert (result.code, result.out) == (3, f"{topic} 0:1: cancelled after 1 attempt\n".encode())
+        assert "0:0: job 0 has already started" in result.err
+        assert [job.offset for job in (await client.admin.queue_jobs(topic)).jobs] == [0]
+        assert json.loads((await cancel("0:1", "--format=json")).out)["jobs"][0]["attempts"] == 1
+        assert "PARTITION:OFFSET, such as" in (await cancel("1")).err

@@ -87,3 +87,28 @@ async def test_locks_follow_the_partition(tmp_path):
             await member.fetch(1)
         for connection in (member.connection, *connections.values()):
             connection.close()
+
+
+@pytest.mark.heavy
+async def test_a_cancelled_job_stays_cancelled_when_its_leader_is_killed(tmp_path):
+    async with ProcessCluster(tmp_path, shim=False) as cluster:
+        client, tp = await cluster.client(), flyq.TopicPartition("t", 0)
+        await client.admin.create_topics({"t": {"replication_factor": 3}})
+        await backups.produce(client, "a", topic="t")
+        async with client.worker("t", group_id="g") as worker:
+            await (await anext(aiter(worker))).accept()
+        await backups.produce(client, "bcde", topic="t")
+        await cluster.in_sync()
+        first = await client.admin.cancel_job("g", tp, 1)
+        await (await cluster.leader("t")).kill()
+        second = await client.admin.cancel_job("g", tp, 3)
+        assert (first.may_have_started, second.may_have_started) == (False, True)
+        assert await client.admin.cancel_job("g", tp, 1) == first
+        offsets = []
+        async with client.worker("t", group_id="g") as worker:
+            async for job in worker:
+                offsets.append(job.offset)
+                await job.accept()
+                if job.offset == 4:
+                    break
+        assert [offset for offset in offsets if offset] == [2, 4]

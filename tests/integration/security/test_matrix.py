@@ -29,7 +29,7 @@ from tests.support.security.permission_cases import CASES
 OPEN = (apis.API_VERSIONS, apis.AUTHENTICATE)
 LISTINGS = {
     apis.METADATA, apis.DESCRIBE_TOPICS, apis.LIST_GROUPS, apis.DESCRIBE_USERS, apis.DESCRIBE_TOKENS,
-    apis.DESCRIBE_SCHEMAS,
+    apis.DESCRIBE_SCHEMAS, apis.DESCRIBE_CANCELLATIONS,
 }  # fmt: skip
 """APIs that every user may call; responses are filtered by the user's permissions."""
 SILENT = {apis.GROUP_HEARTBEAT, apis.TRANSFER_RAFT}

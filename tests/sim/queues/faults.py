@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets
+from flyq.model.queues.share_pages import read_pages
 from tests.sim.queues.broker import Broker
 from tests.sim.queues.oracle import require
 from tests.sim.queues.world import World
@@ -25,6 +26,7 @@ FAULTS = (
     "fail_letters",
     "fill_offsets",
     "snapshot",
+    "cancel",
 )
 _STUCK_SECONDS = 90
 """Enough for the first job of a queue to use all its attempts, each with the longest lock."""
@@ -198,6 +200,21 @@ class Faults:
         for each in world.partitions:
             world.oracle.was_reset(each, None)
         world.configure()
+
+    def cancel(self, partition: int) -> None:
+        """Operators cancel jobs around the queue's position, at brokers that may no longer lead."""
+        world = self.world
+        for _ in range(self.rng.randint(1, 6)):
+            world.after(self.rng.uniform(0, self._interval), self._cancel_one, partition)
+
+    def _cancel_one(self, partition: int) -> None:
+        world, rng = self.world, self.rng
+        entry, broker = world.entry(partition), rng.choice([self._leader(partition), *world.brokers.values()])
+        parked = [n for page in read_pages(entry.share.pages) for n in page.offsets()] if entry and entry.share else []
+        offset = (
+            rng.choice(parked) if parked and rng.random() < 0.5 else world.recent_offset(partition) + rng.randrange(9)
+        )
+        broker.after(0, broker.cancel, partition, offset)
 
     def fill_offsets(self, partition: int) -> None:
         self.world.max_unfinished = self.rng.choice((3, self.world.draw.max_unfinished))

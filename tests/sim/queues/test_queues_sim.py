@@ -18,6 +18,7 @@ QUICK = [
     "q10_recoveries_are_ignored",
     "q11_new_records_precede_retries",
     "q15_the_cursor_is_not_stored",
+    "q19_undelivered_jobs_stay",
 ]
 """Mutants that a few seeds detect; `tests.sim.queues.mutants` runs them all."""
 
@@ -46,7 +47,7 @@ def test_a_mutant_is_detected(name: str) -> None:
 
 
 def test_every_rule_has_a_mutant() -> None:
-    assert {name.partition("_")[0] for name in MUTANTS} == {f"q{number}" for number in range(1, 17)}
+    assert {name.partition("_")[0] for name in MUTANTS} == {f"q{number}" for number in (*range(1, 17), 19)}
 
 
 def test_every_mutant_applies_to_the_current_source() -> None:

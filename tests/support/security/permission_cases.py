@@ -120,6 +120,7 @@ CASES: dict[Api, Case] = {
     apis.FIND_COORDINATOR: Case(o.FindCoordinatorRequest(b"shop"), (SEE_GROUP,)),
     apis.GROUP_HEARTBEAT: Case(g.GroupHeartbeatRequest(b"shop", b"m", 0, 1, topics=["orders"]), (READ_GROUP, READ)),
     apis.SHARE_HEARTBEAT: Case(sh.ShareHeartbeatRequest(b"shop", b"m", 0, 1, topics=["orders"]), (READ_GROUP, READ)),
+    apis.CANCEL_JOB: Case(sh.CancelJobRequest(b"shop", [sh.JobRef(ORDERS, 0, 0)]), (ALTER_GROUP, READ)),
     apis.DESCRIBE_JOBS: Case(sh.DescribeJobsRequest(b"shop", [REF]), (SEE_GROUP, SEE)),
     apis.SHARE_FETCH: Case(sh.ShareFetchRequest(b"shop", b"m", [REF]), (READ_GROUP,)),
     apis.SHARE_ACKNOWLEDGE: Case(

@@ -48,6 +48,13 @@ GROUP = AuditPolicy(lambda message, image: [group_text(message.group)])
 NEW_OFFSETS = AuditPolicy(lambda message, image: _new_offsets(message))
 KAFKA_COMMIT = AuditPolicy(lambda message, image: _new_offsets(message))
 """Records only the commits that `OutsideCommits` selects."""
+CANCEL_JOB = AuditPolicy(
+    lambda message, image: [
+        group_text(message.group),
+        *(f"{_partition(job, image)} at {job.offset}" for job in message.partitions),
+        *([f"reason: {message.reason}"] if message.reason else []),
+    ]
+)
 DELETED_OFFSETS = AuditPolicy(
     lambda message, image: [group_text(message.group), *(f"{it.topic}-{it.partition}" for it in message.partitions)]
 )

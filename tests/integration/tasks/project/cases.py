@@ -33,6 +33,7 @@ import flyq
 from flyq.outbox import publish_pending
 from flyq.outbox.django import DjangoStore
 from flyq.sync.connection import open_connections
+from flyq.tasks import TaskCancelled
 from flyq.tasks.django import connection, outbox
 from flyq.tasks.messages import Event
 
@@ -178,6 +179,18 @@ def test_forks_of_a_connected_process():
     with multiprocessing.get_context("fork").Pool(2) as pool:
         ids = [*pool.map(enqueue_sum, range(3)), enqueue_sum(3)]
     assert [finished(tasks.add.get_result(each)).return_value for each in ids] == [1, 2, 3, 4]
+
+
+def test_a_cancelled_task_has_failed_and_says_why(client):
+    later = tasks.add.using(run_after=timezone.now() + timedelta(hours=1))
+    cancelled, other = later.enqueue(1, 2), later.enqueue(3, 4)
+    with client.consumer("tasks.default", auto_offset_reset="earliest") as consumer:
+        job = next(record for record in consumer if record.key == cancelled.id.encode())
+    client.admin.cancel_job("tasks", flyq.TopicPartition(job.topic, job.partition), job.offset)
+    for result in (cancelled, other):
+        result.refresh()
+    assert (cancelled.status, cancelled.attempts, other.status) == ("FAILED", 0, "READY")
+    assert [error.exception_class for error in cancelled.errors] == [TaskCancelled]
 
 
 def test_a_retry():

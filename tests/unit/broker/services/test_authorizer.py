@@ -73,6 +73,7 @@ TO_ALL_USERS = {
     apis.DESCRIBE_USERS,
     apis.DESCRIBE_TOKENS,
     apis.DESCRIBE_SCHEMAS,
+    apis.DESCRIBE_CANCELLATIONS,
 }
 """They show what may be seen; tested one by one below."""
 

@@ -43,7 +43,7 @@ def test_operation_declares_its_policies(operation: ServiceOperation) -> None:
     assert isinstance(operation.audit, AuditPolicy)
     name = operation.name
     assert (operation.permission == FILTERED_BY_HANDLER) == (
-        name in {"list_groups", "describe_users", "describe_tokens", "describe_schemas"}
+        name in {"list_groups", "describe_users", "describe_tokens", "describe_schemas", "describe_cancellations"}
     )
     exempt = name.startswith(("describe_", "list_")) or name in READS | CLIENT_TRAFFIC
     assert (operation.audit == DENIALS_ONLY) == exempt, "every administrative change must be audited"
