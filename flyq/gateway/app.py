@@ -27,6 +27,7 @@ from flyq.gateway.registry import RegistryApi, is_registry, registry_error
 from flyq.gateway.request_body import require_json
 from flyq.gateway.responses import error_response, json_response, status_of
 from flyq.gateway.rest.decoding import NO_SCHEMAS, Schemas
+from flyq.gateway.rest.group_actions import GroupActions
 from flyq.gateway.rest.live import LiveStreams
 from flyq.gateway.rest.produce import RestProduce
 from flyq.gateway.rest.topics import Rest
@@ -233,6 +234,7 @@ class Gateway:
                 web.get("/v1/live", self.live.serve),
                 *rest.routes(),
                 *produce.routes(),
+                *GroupActions(self._registry, self._clock.wall_ms).routes(),
                 *RegistryApi(self._registry).routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
                 *session_routes(self._logins),

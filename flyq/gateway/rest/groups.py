@@ -30,6 +30,7 @@ from flyq.model.limits import MAX_GROUP_ID, MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 from flyq.model.messages import history as h
 from flyq.model.messages import offset as o
+from flyq.model.messages.pause import PauseInfo
 from flyq.model.messages.share import MAX_LISTED_JOBS, PartitionJobs
 from flyq.model.names import group_text, member_text
 from flyq.model.reports.group_lag import queue_fields
@@ -42,6 +43,7 @@ from flyq.model.reports.lag_rows import (
     partition_lags,
     unscheduled_offsets,
 )
+from flyq.model.reports.pauses import pause_document, scope_text
 from flyq.model.reports.queue_jobs import jobs_document, jobs_request, merge_jobs
 from flyq.protocol import apis
 from flyq.records.job_labels import add_labels, label_request
@@ -163,7 +165,7 @@ class RestGroups:
 
     async def group(self, request: web.Request) -> web.Response:
         """Describe a group: its members with their assignments, and its committed offsets with their lag."""
-        group_id = _check_group_id(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 1)[1]))
+        group_id = group_of(request)
         message = o.DescribeGroupsRequest([group_id])
         found, _ = await self._dispatch(request, apis.DESCRIBE_GROUPS, message)
         info = found.groups[0]
@@ -180,6 +182,7 @@ class RestGroups:
             {
                 **_identity(info),
                 "state": info.state,
+                **({"pauses": list(map(pause_fields, info.pauses))} if info.pauses else {}),
                 "coordinator": _broker(info.coordinator),
                 "leader_epoch": info.leader_epoch,
                 "configs": info.configs,
@@ -198,12 +201,12 @@ class RestGroups:
 
     async def departures(self, request: web.Request) -> web.Response:
         """List the members that have recently left a group, newest first."""
-        group_id = _check_group_id(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 2)[1]))
+        group_id = group_of(request)
         return json_response(await departures_document(self._dispatch, request, group_id))
 
     async def jobs(self, request: web.Request) -> web.Response:
         """List a queue's jobs, up to `?limit=`. `?state=` and `?scheduled=0` select, and `?names=1` reads records."""
-        group_id = _check_group_id(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 2)[1]))
+        group_id = group_of(request)
         limit = number(request.query.get("limit", "100"), "limit", 1, MAX_LISTED_JOBS)
         [info] = (await self._dispatch(request, apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest([group_id])))[0].groups
         scheduled = "scheduled" not in request.query or flag(request.query, "scheduled")
@@ -255,6 +258,7 @@ def _summary(listing: o.GroupListing) -> dict[str, Any]:
     return {
         **_identity(listing),
         "state": listing.state,
+        **({"pause": listing.pause, "pause_text": listing.pause_text} if listing.pause else {}),
         "members": listing.members,
         "partitions": listing.partitions,
         "coordinator": _broker(listing.coordinator),
@@ -321,6 +325,15 @@ def _after(request: web.Request) -> bytes:
         if name == "after" and value:
             return _check_group_id(unquote_to_bytes(value))
     return b""
+
+
+def group_of(request: web.Request) -> bytes:
+    """Return the id in a path below `/v1/groups/`. Raises `InvalidRequest`."""
+    return _check_group_id(unquote_to_bytes(request.rel_url.raw_path.split("/")[3]))
+
+
+def pause_fields(pause: PauseInfo) -> dict[str, Any]:
+    return pause_document(pause) | {"scope": scope_text(pause)}
 
 
 def _check_group_id(group: bytes) -> bytes:

@@ -13,9 +13,12 @@ const age = (job) => `${job.age_is_exact ? "" : "at least "}${duration(job.age_m
 const position = (job) => `${job.topic}-${job.partition} at ${count(job.offset)}`;
 const label = (job) => job.name || (job.key && readable(job.key));
 
-/** The jobs in one state. `summary` is a badge for the page's heading, and `memberLabel` names a worker. */
+/**
+ * The jobs in one state. `summary` is a badge for the page's heading, and `memberLabel` names a worker. `actions` has
+ * the column with the Cancel buttons.
+ */
 export class JobList {
-  constructor(name, title, memberLabel) {
+  constructor(name, title, memberLabel, actions) {
     this.name = name;
     const [running, scheduled] = [name === "running", name === "scheduled"];
     this.query = `state=${name}&scheduled=${Number(scheduled)}&names=1&limit=50`;
@@ -67,7 +70,7 @@ export class JobList {
           title: scheduled ? "Due" : "Next attempt",
           numeric: true,
           of: (job) => (job.retry_in_ms ? `in ${duration(job.retry_in_ms)}` : "due"),
-        }]),
+        }, actions.cancelColumn]),
       ],
     });
     this.limits = h("div");

@@ -4,18 +4,18 @@ import { count, duration } from "./format.js";
 import { sparkline } from "./plot.js";
 import { state } from "./status.js";
 
-const STATE_KINDS = { stable: "ok", empty: "off", running: "off" };
+const STATE_KINDS = { stable: "ok", empty: "off", running: "off", paused: "off" };
 
-export const groupState = (name, members) =>
-  state(STATE_KINDS[name] ?? "warn", name === "empty" && !members ? "no members" : name);
+export const groupState = (name, members, title) =>
+  state(STATE_KINDS[name] ?? "warn", name === "empty" && !members ? "no members" : name, title);
 
 // JSON includes scheduled jobs in the retries and the time lag, but the dashboard shows them apart.
 const jobCount = ({ jobs }, name) => jobs && jobs[name] - (name === "retrying" ? jobs.scheduled : 0);
 export const lagSeconds = (row) => (row.jobs?.scheduled ? row.unscheduled_lag_seconds : row.lag_seconds);
 
-/** A stable queue can have failing or hung jobs, so the state of its jobs takes precedence. */
+/** A pause takes precedence, and then the state of a stable queue's jobs, which may be failing or hung. */
 export const stateOf = (row) =>
-  (row.state === "stable" && ["retrying", "running"].find((name) => jobCount(row, name))) || row.state;
+  row.pause || (row.state === "stable" && ["retrying", "running"].find((name) => jobCount(row, name))) || row.state;
 
 const recordLag = (row) => (row.lag === null ? "unknown" : `${row.unknown_partitions ? "≥ " : ""}${count(row.lag)}`);
 
@@ -36,8 +36,8 @@ export const GROUP_COLUMNS = [
   {
     title: "State",
     kind: "phase",
-    of: (row) => [stateOf(row), row.members],
-    draw: ([name, members]) => groupState(name, members),
+    of: (row) => [stateOf(row), row.members, row.pause_text],
+    draw: ([name, members, title]) => groupState(name, members, title),
     by: stateOf,
   },
   { title: "Members", numeric: true, hideIfNarrow: true, of: (row) => count(row.members), by: (row) => row.members },

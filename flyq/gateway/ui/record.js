@@ -139,6 +139,17 @@ export function command(text) {
   return h("div", { class: "command" }, h("code", {}, text), control);
 }
 
+/** Show a record's key, time and value, for a decision about it. */
+export const recordSummary = (record) => [
+  definitionList([
+    ["Record", `${record.topic}-${record.partition} at ${count(record.offset)}`],
+    ["Time", formatTime(record.timestamp, { withMillis: true, full: true })],
+    ["Key", h("code", {}, keyText(record))],
+  ]),
+  cutValueNotice(record),
+  viewer(record.value, record.decoded?.value?.json),
+];
+
 /** Fetch a whole record. */
 async function loadRecord(topic, partition, offset, isolation) {
   const query = new URLSearchParams({

@@ -9,7 +9,7 @@ from typing import Annotated, ClassVar
 
 from msgspec import Meta, Struct, field
 
-from flyq.model.limits import MAX_LOOKUP_VALUE, MAX_PARTITIONS_PER_REQUEST, MAX_UNFINISHED_RECORDS, MIB
+from flyq.model.limits import MAX_GROUP_ID, MAX_LOOKUP_VALUE, MAX_PARTITIONS_PER_REQUEST, MAX_UNFINISHED_RECORDS, MIB
 from flyq.model.messages.core import Formats, Id, Message, Millis, Number, PartitionRef, PartitionResult, Size
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupId, MemberId
 from flyq.model.messages.kafka_group import ConsumerHeartbeatRequest
@@ -228,8 +228,8 @@ class CancelledJob(Message):
 class DescribeCancellationsRequest(Message):
     """Lists a share group's cancelled jobs that have this key, in the topics that the client may describe."""
 
-    group: GroupId
-    key: Annotated[bytes, Meta(max_length=MAX_LOOKUP_VALUE)]
+    group: Annotated[bytes, Meta(max_length=MAX_GROUP_ID)] = b""
+    key: Annotated[bytes, Meta(max_length=MAX_LOOKUP_VALUE)] = b""
 
 
 class DescribeCancellationsResponse(Message):

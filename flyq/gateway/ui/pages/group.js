@@ -1,6 +1,7 @@
 // A consumer group's offsets, lag and members.
 import { h, pageUrl, setChildren } from "../dom.js";
 import { count, duration, formatTime, plural } from "../format.js";
+import { GroupActions } from "../group_actions.js";
 import { isAboutGroup, Notices, Reasons } from "../health.js";
 import { JobList } from "../jobs.js";
 import { groupState, JOB_COLUMNS, lagSeconds, RETENTION_COLUMN, stateOf } from "../lag.js";
@@ -28,9 +29,40 @@ const PARTITION_COLUMN = {
   by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}`,
 };
 
+function summaryOf(group) {
+  const { members, pauses = [] } = group;
+  const pause = ["pausing", "paused"].find((name) => pauses.some((each) => each.state === name));
+  const name = stateOf({ ...group, pause });
+  // The state of jobs has its own badges, and that of an empty group says that it has no members.
+  const hasBadge = name === pause || name === group.state;
+  return [
+    hasBadge && [groupState(name, members.length), " · "],
+    (name !== "empty" || members.length > 0) && `${plural(members.length, group.queue ? "worker" : "member")} · `,
+    group.coordinator === null ? "no coordinator" : `coordinated by broker ${group.coordinator}`,
+  ];
+}
+
+function pauseNotice(pause, members) {
+  const waiting = members.filter(({ member }) => pause.waiting_for.includes(member)).map(memberLabel);
+  if (pause.running_jobs) waiting.push(plural(pause.running_jobs, "running job"));
+  const end = pause.until_ms ? `until ${formatTime(pause.until_ms)}` : "until someone resumes it";
+  return h(
+    "p",
+    { class: "notice access" },
+    groupState(pause.state),
+    ` ${pause.user.replace(/^User:/, "")} paused ${pause.scope} at ${formatTime(pause.since_ms)}, `,
+    pause.for_reset ? "to reset offsets." : `${end}.`,
+    waiting.length > 0 && ` Waiting for ${waiting.join(", ")}.`,
+    pause.reason && [h("br"), `Reason: ${pause.reason}`],
+  );
+}
+
 export default function group(page) {
   const path = `/v1/groups/${location.hash.split("?")[0].split("/")[2]}`;
-  page.head(page.path[1], { back: ["#/groups", "Groups"] });
+  const actions = new GroupActions(page, path, () => {
+    for (const table of [offsets, jobs, ...jobLists.map((list) => list.table)]) table.set(table.unsortedRows ?? []);
+  });
+  page.head(page.path[1], { back: ["#/groups", "Groups"], actions: actions.node });
   const lag = new Plot({ title: "Lag in records", format: count });
   // Brokers keep a history only of the lag in records.
   const timeLag = new Plot({ title: "Time lag since you opened this page", format: duration, units: MILLISECONDS });
@@ -66,13 +98,14 @@ export default function group(page) {
         hideIfNarrow: true,
         of: (row) => owners.get(`${row.topic_id}:${row.partition}`) ?? "unassigned",
       },
+      actions.skipColumn,
     ],
   });
   const jobs = new Table({
     label: "Jobs",
     key: (row) => `${row.topic_id}:${row.partition}`,
     empty: "No job has been fetched.",
-    columns: [PARTITION_COLUMN, ...JOB_COLUMNS],
+    columns: [PARTITION_COLUMN, ...JOB_COLUMNS, actions.skipColumn],
   });
   const partitions = h("div", {}, offsets.node);
   const members = new Table({
@@ -116,9 +149,9 @@ export default function group(page) {
     },
   };
   const jobLists = [
-    new JobList("running", "Running jobs", memberLabel),
-    new JobList("retrying", "Retrying jobs", memberLabel),
-    new JobList("scheduled", "Scheduled jobs", memberLabel),
+    new JobList("running", "Running jobs", memberLabel, actions),
+    new JobList("retrying", "Retrying jobs", memberLabel, actions),
+    new JobList("scheduled", "Scheduled jobs", memberLabel, actions),
   ];
   const summary = h("span");
   page.sub.append(...jobLists.map((list) => list.summary), summary);
@@ -127,7 +160,9 @@ export default function group(page) {
   });
   const points = [];
   const timeLagPoints = [];
+  const pauses = h("div", { class: "pauses", role: "status" });
   page.node.append(
+    pauses,
     reasons.node,
     notices.node,
     h("div", { class: "plots" }, lag.node, timeLag.node),
@@ -152,13 +187,9 @@ export default function group(page) {
     setChildren(page.title, response.group);
     subject = response.group;
     showProblems();
-    setChildren(
-      summary,
-      stateOf(response) === response.state && [groupState(response.state, response.members.length), " · "],
-      `${plural(response.members.length, response.queue ? "worker" : "member")} · ${
-        response.coordinator === null ? "no coordinator" : `coordinated by broker ${response.coordinator}`
-      }`,
-    );
+    setChildren(summary, summaryOf(response));
+    setChildren(pauses, (response.pauses ?? []).map((pause) => pauseNotice(pause, response.members)));
+    actions.set(response);
     owners.clear();
     for (const member of response.members) {
       for (const assignment of member.assigned) {
