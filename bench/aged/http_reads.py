@@ -47,6 +47,7 @@ CASES = {
     "/v1/live": ["/v1/live?path=/v1/cluster"],
     "/v1/partitions": ["/v1/partitions", "/v1/partitions?segments=1"],
     "/v1/partitions/health": ["/v1/partitions/health?leaders=1", "/v1/partitions/health?unhealthy=1"],
+    "/v1/permissions/{kind}/{name}": [f"/v1/permissions/group/{names.QUEUE}"],
     "/v1/session": ["/v1/session"],
     "/v1/subjects": ["/v1/subjects"],
     "/v1/topics": ["/v1/topics"],

@@ -45,7 +45,7 @@ WRITES = frozenset(
         "recover_partition", "remove_members", "reset_offsets", "restore_records", "restore_revocations",
         "restore_topic", "rotate_password", "run_compaction", "share_acknowledge", "share_fetch", "share_heartbeat",
         "spread_coordinators", "transfer_raft", "give_up_remote_store", "verify_remote_log",
-        "alter_schemas", "register_schema",
+        "alter_schemas", "register_schema", "cancel_job", "pause_group", "resume_group",
     }
 )  # fmt: skip
 """`verify_remote_log` needs a store, so `bench.tiered` measures it."""

@@ -26,7 +26,7 @@ export class GroupActions {
   column(label, applies, open) {
     const isOffered = (row) => Boolean(this.topics.get(row.topic)) && applies(row);
     return {
-      title: h("span", { class: "unseen" }, "Action"),
+      title: "Action",
       numeric: true,
       shownIf: (rows) => rows.some((row) => this.topics.get(row.topic)),
       of: isOffered,
