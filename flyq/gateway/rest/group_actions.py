@@ -110,9 +110,9 @@ class GroupActions:
         message = o.ResetOffsetsRequest(
             group, resets, body.timeout_ms, body.dry_run, pause=True, fence=body.fence, reason=body.reason
         )
-        committed = _checked((await self._dispatch(request, apis.RESET_OFFSETS, message))[0]).before
-        committed = committed or await self._committed(request, group, keys)  # a dry run does not report them
-        rows = map(_move, targets, committed, offsets, positions)
+        committed = await self._committed(request, group, keys)
+        response = _checked((await self._dispatch(request, apis.RESET_OFFSETS, message))[0])
+        rows = map(_move, targets, response.before or committed, offsets, positions)  # members may have committed since
         return json_response({"offsets": list(rows)})
 
     async def cancel(self, request: web.Request) -> web.Response:

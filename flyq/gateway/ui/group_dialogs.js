@@ -2,14 +2,13 @@
 import { field, openAction } from "./action.js";
 import { flyq } from "./command.js";
 import { h, quiet } from "./dom.js";
-import { count, plural } from "./format.js";
+import { count, formatTime, plural, TIME_ZONE } from "./format.js";
 import { get, post } from "./live.js";
 import { recordSummary } from "./record.js";
 import { state } from "./status.js";
 
 const MINUTE_MS = 60_000;
 const DURATIONS = [["Until resumed", 0], ["5 minutes", 5], ["20 minutes", 20], ["1 hour", 60], ["8 hours", 480]];
-const TARGETS = ["A time", "An offset", "The earliest record", "The end of the log"];
 /** A fenced member that does not respond is removed only when its session expires. */
 const FENCE_TIMEOUT_MS = 90_000;
 const MAX_LISTED_MOVES = 200;
@@ -18,6 +17,13 @@ const SELF_ASSIGNED = "Consumers that assign partitions themselves, or store off
 const paragraph = (...text) => h("p", {}, text);
 const select = (name, labels) => h("select", { name }, labels.map((label) => h("option", {}, label)));
 const partitionName = (row) => `${row.topic}-${row.partition}`;
+
+/** The page shows offsets with commas, so a copied one has them. */
+function parseOffset(text) {
+  const digits = text.trim().replaceAll(",", "");
+  if (!/^\d{1,15}$/.test(digits)) throw new Error("An offset is a whole number.");
+  return Number(digits);
+}
 
 /** Offer all of `rows`, each topic and each partition. `chosen()` returns the label, and any topic and partition. */
 function scopeField(rows, allLabel) {
@@ -132,40 +138,67 @@ const resetTo = (path, offsets, fence) => async (reason) => {
   return [paragraph("The offsets are stored."), movesTable((await post(`${path}/reset`, body)).offsets)];
 };
 
+/** Offer the kinds of position. `chosen()` returns the `to` of a reset, or nothing while its value is missing. */
+function positionFields() {
+  const input = (label, props) => field(label, h("input", { autocomplete: "off", ...props }));
+  const kinds = [
+    { label: "Some time ago", field: input("How long, as 90m or 2d", { name: "age" }), to: (text) => text },
+    { label: "An offset", field: input("Offset", { name: "offset", inputMode: "numeric" }), to: parseOffset },
+    { label: "The earliest record", to: () => "earliest" },
+    { label: "The end of the log", to: () => "latest" },
+    {
+      label: "A time",
+      field: input(`Time in ${TIME_ZONE}`, { name: "time", type: "datetime-local", step: 1 }),
+      to: (text) => new Date(text).toISOString(),
+    },
+  ];
+  const control = select("target", kinds.map((kind) => kind.label));
+  const showField = () =>
+    kinds.forEach((kind, index) => kind.field?.toggleAttribute("hidden", index !== control.selectedIndex));
+  control.addEventListener("input", showField);
+  showField();
+  function chosen() {
+    const kind = kinds[control.selectedIndex];
+    const text = kind.field?.control.value.trim();
+    return text === "" ? undefined : kind.to(text);
+  }
+  return { nodes: [field("To", control), kinds.map((kind) => kind.field)], chosen };
+}
+
+function positionOption(to, timeMs) {
+  if (timeMs !== undefined) return { "--to-datetime": new Date(timeMs).toISOString() };
+  return typeof to === "number" ? { "--to-offset": to } : { [`--to-${to}`]: true };
+}
+
 export function rewind(actions) {
   const { page, path, group, partitions } = actions;
   const isComplete = partitions.length === group.offsets.length && !group.uncommitted;
   const scope = scopeField(partitions, isComplete && "all partitions");
-  const [target, fence] = [select("target", TARGETS), fenceField(group)];
-  const value = h("input", { name: "value", autocomplete: "off" });
-  const valueField = field("Time (1h, 2027-01-09T14:30Z) or offset", value);
+  const [position, fence] = [positionFields(), fenceField(group)];
   async function preview() {
-    const [chosen, kind, text] = [scope.chosen(), target.selectedIndex, value.value.trim()];
-    valueField.hidden = kind > 1;
-    if (kind <= 1 && !text) return { effect: quiet(`Enter ${TARGETS[kind].toLowerCase()}.`) };
-    if (kind === 1 && !/^\d{1,15}$/.test(text)) throw new Error("An offset is a whole number, without separators.");
-    const to = [text, Number(text), "earliest", "latest"][kind];
+    const [chosen, to] = [scope.chosen(), position.chosen()];
+    if (to === undefined) return { effect: quiet("Say where the group should continue.") };
     const rows = partitions.filter(({ topic, partition }) =>
       topic === (chosen.topic ?? topic) && partition === (chosen.partition ?? partition)
     );
     const forward = to === "latest";
     const asked = rows.map(({ topic, partition }) => ({ topic, partition, to, forward }));
     const { offsets } = await post(`${path}/reset`, { offsets: asked, dry_run: true });
-    const time = offsets[0].time_ms;
-    const option = time === undefined
-      ? (kind === 1 ? { "--to-offset": to } : { [`--to-${to}`]: true })
-      : { "--to-datetime": new Date(time).toISOString() };
+    const timeMs = offsets[0].time_ms;
     const exact = offsets.map(({ topic, partition, offset }) => ({ topic, partition, to: offset, forward }));
+    const options = { ...positionOption(to, timeMs), "--fence": fence.box.checked };
     return {
       effect: [
+        timeMs !== undefined &&
+        paragraph(`The group continues from ${formatTime(timeMs, { full: true })} ${TIME_ZONE}.`),
         movesTable(offsets),
         quiet(group.queue ? "Every job from the new offset on runs, also a finished one." : SELF_ASSIGNED),
       ],
-      command: commandOf("reset-offsets", actions, chosen, { ...option, "--fence": fence.box.checked }),
+      command: commandOf("reset-offsets", actions, chosen, options),
       send: resetTo(path, exact, fence.box.checked),
     };
   }
-  const fields = [scope.node, field("To", target), valueField, fence.node];
+  const fields = [scope.node, position.nodes, fence.node];
   openAction(page, { title: `Rewind ${group.group}`, verb: "Set offsets", fields, preview });
 }
 
@@ -186,7 +219,10 @@ export function skip(actions, row) {
     const options = { "--shift-by": record.offset + 1 - row.offset, "--fence": fence.box.checked };
     return {
       effect: [
-        paragraph("This is the first record that the group has not committed. The group will continue after it."),
+        paragraph(
+          "This is the first record that the group has not committed. The group will continue after it, " +
+            "and repeat any later ones that it has already handled.",
+        ),
         recordSummary(record),
       ],
       command: commandOf("reset-offsets", actions, row, options),
@@ -202,9 +238,9 @@ export function cancel(actions, job = null) {
   const where = select("partition", partitions.map(partitionName));
   const offset = h("input", { name: "offset", inputMode: "numeric", autocomplete: "off" });
   async function preview() {
-    if (!job && !/^\d{1,15}$/.test(offset.value.trim())) return { effect: quiet("Enter the job's offset.") };
+    if (!job && !offset.value) return { effect: quiet("Enter the job's offset.") };
     const { topic, partition } = job ?? partitions[where.selectedIndex];
-    const body = { topic, partition, offset: job?.offset ?? Number(offset.value) };
+    const body = { topic, partition, offset: job?.offset ?? parseOffset(offset.value) };
     const { text } = await post(`${path}/cancel`, { ...body, dry_run: true });
     const record = await recordFrom(body);
     return {

@@ -107,8 +107,8 @@ async def test_a_cancelled_job_stays_cancelled_when_its_leader_is_killed(tmp_pat
         offsets = []
         async with client.worker("t", group_id="g") as worker:
             async for job in worker:
-                offsets.append(job.offset)
+                offsets.append(job.record.offset)
                 await job.accept()
-                if job.offset == 4:
+                if offsets[-1] == 4:
                     break
         assert [offset for offset in offsets if offset] == [2, 4]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import shlex
-from pathlib import Path
+import subprocess
+import sys
 
 import pytest
 
@@ -14,17 +14,20 @@ import flyq
 from flyq import TopicPartition
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.security.audit.log import read_line
-from tests.support.backup.backups import admin_command
 from tests.support.clusters.dashboard import HOSTILE, log_in, need_browser, shows, visit
+from tests.support.commands import environment
 from tests.support.kafka.listener import kafka_broker
 from tests.support.programs.browser import Browser
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.privileged
+pytestmark = [pytest.mark.privileged, pytest.mark.heavy]
 
 ORDERS = TopicPartition("orders", 0)
 PASSWORD = "a long enough password"
 BUTTONS = "[...document.querySelectorAll('main .head button, main td button')].filter((it) => !it.hidden)"
+ENTER_TIME = """const time = document.querySelector('[name=time]');
+time.value = '2020-01-01T12:00';
+time.dispatchEvent(new Event('input', {bubbles: true}))"""
 CAN_SEND = "!document.querySelector('dialog [type=submit]').disabled"
 
 
@@ -38,7 +41,7 @@ async def test_actions_on_groups_and_queues(tmp_path):
         await client.admin.create_topics({name: {"num_partitions": 1} for name in ("orders", "refunds", "emails")})
         async with client.producer() as producer:
             for number in range(10):
-                await producer.send("orders", f"order {number} {HOSTILE}".encode())
+                await producer.send("orders", f"order {number} {HOSTILE}".encode(), key=b"ann")
         await browser.set_viewport(1280, 900)
         home = f"http://{broker.address}/ui/#/groups"
         await check_a_running_group(browser, home, client)
@@ -90,8 +93,6 @@ async def confirm(browser, preview, result):
     assert await browser.evaluate(f"{CAN_SEND} && !document.querySelector('dialog .result').innerText")
     await browser.type("ticket 812")
     command = await browser.evaluate("document.querySelector('dialog .command code').innerText")
-    if directory := os.environ.get("SHOTS"):
-        Path(directory, f"{len(os.listdir(directory))}.png").write_bytes(await browser.screenshot())
     await browser.press("Enter")
     await shows(browser, result, "dialog .result")
     await browser.press("Enter")
@@ -99,13 +100,18 @@ async def confirm(browser, preview, result):
     return shlex.split(command)[2:]
 
 
+async def try_command(words):
+    command = [sys.executable, "-m", "flyq", "admin", *words, "--dry-run", "--format=json"]
+    return json.loads(await asyncio.to_thread(subprocess.check_output, command, env=environment()))
+
+
 async def check_a_running_group(browser, home, client):
-    """The consumer retries the record at offset 4 for ever."""
+    """The consumer is stuck at offset 4."""
     handled = []
 
     async def handle(record):
         if record.offset == 4 and 9 not in handled:
-            raise OSError
+            raise flyq.RetryAfter(3600)
         handled.append(record.offset)
 
     async def committed():
@@ -117,7 +123,7 @@ async def check_a_running_group(browser, home, client):
     await client.admin.alter_group("billing", {"heartbeat.interval.ms": "500"})
     options = {"group_id": "billing", "auto_offset_reset": "earliest", "auto_commit_interval_ms": 100}
     async with client.consumer("orders", **options) as consumer:
-        run = asyncio.create_task(consumer.run(handle, retry=flyq.Retry(1000, backoff="1h"), dead_letter_topic=None))
+        run = asyncio.create_task(consumer.run(handle, dead_letter_topic=None))
         await until(lambda: has_committed(4))
         await visit(browser, f"{home}/billing", "1 member")
         await open_dialog(browser, "Skip this record")
@@ -132,12 +138,12 @@ async def check_a_running_group(browser, home, client):
         assert await browser.evaluate("document.activeElement.innerText") == "Pause"
         await shows(browser, "Reason: ticket 812", ".pauses")
         await shows(browser, "paused · 1 member", ".sub")
-        [stored] = (await client.admin.describe_groups(["billing"]))["billing"].pauses
+        [stored] = (await client.admin.describe_groups(["billing"]))[b"billing"].pauses
         assert (stored.topics, stored.until_ms - stored.since_ms) == ({}, 1_200_000)
 
         await open_dialog(browser, "Rewind")
         await choose(browser, "target", 1)
-        await fill_in(browser, "value", "70")
+        await fill_in(browser, "offset", "70")
         await shows(browser, "has the offsets 0 to 10, not 70", "dialog")
         assert not await browser.evaluate(CAN_SEND)
         await browser.evaluate("document.activeElement.select()")
@@ -145,7 +151,7 @@ async def check_a_running_group(browser, home, client):
         rewind = await confirm(browser, "goes back 3", "The offsets are stored")
         assert (await committed(), len(handled)) == (7, 9)
         for shown in (pause, rewind):
-            await admin_command(client, *shown, "--dry-run")
+            await try_command(shown)
 
         await open_dialog(browser, "Resume")
         await confirm(browser, "the whole group: ticket 812", "Resumed")
@@ -175,9 +181,9 @@ async def check_a_queue(browser, home, client):
     await browser.evaluate("document.activeElement.select()")
     await browser.type("2")
     command = await confirm(browser, "wrong address", "The job was cancelled.")
-    assert json.loads(await admin_command(client, *command, "--dry-run", "--format=json"))["jobs"][0]["offset"] == 2
+    assert (await try_command(command))["jobs"][0]["offset"] == 2
     async with client.worker("emails", group_id="senders") as worker:
-        assert (await anext(aiter(worker))).value == b"last"
+        assert (await anext(aiter(worker))).record.value == b"last"
 
 
 async def check_restricted_users(browser, home, client):
@@ -192,6 +198,7 @@ async def check_restricted_users(browser, home, client):
     await client.admin.alter_acls([*rules, Acl("User:admin", Operation.ALL, ResourceKind.ALL, "*")])
     async with flyq.connect(home.split("/")[2], user="admin", password=PASSWORD) as superuser:
         await superuser.admin.enforce_acls(True)
+        await browser.call("Emulation.setTimezoneOverride", timezoneId="Asia/Kolkata")
         for user in ("bob", "ann"):
             await browser.open("about:blank")
             await browser.open(home.replace("ui/", "login") + "/billing")
@@ -204,8 +211,10 @@ async def check_restricted_users(browser, home, client):
                 assert "may not alter group billing" in refusal
                 assert await offered(browser) == []
         await open_dialog(browser, "Rewind")
+        await choose(browser, "target", 4)
+        await browser.evaluate(ENTER_TIME)
+        await shows(browser, "--to-datetime 2020-01-01T06:30:00.000Z", "dialog")
         assert await offered(browser) == ["Pause", "Rewind", "Skip this record"]
-        await choose(browser, "target", 2)
         assert "refunds" not in await browser.evaluate("document.querySelector('dialog').textContent")
         await confirm(browser, "goes back 5", "The offsets are stored")
         assert (await superuser.admin.group_offsets("billing"))[ORDERS].offset == 0
