@@ -50,7 +50,7 @@ function pauseNotice(pause, members) {
     "p",
     { class: "notice access" },
     groupState(pause.state),
-    ` ${pause.user.replace(/^User:/, "")} paused ${pause.scope} at ${formatTime(pause.since_ms)}, `,
+    ` · ${pause.user.replace(/^User:/, "")} paused ${pause.scope} at ${formatTime(pause.since_ms)}, `,
     pause.for_reset ? "to reset offsets." : `${end}.`,
     waiting.length > 0 && ` Waiting for ${waiting.join(", ")}.`,
     pause.reason && [h("br"), `Reason: ${pause.reason}`],
