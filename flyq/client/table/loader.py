@@ -46,7 +46,7 @@ _MAX_PAUSE_SECONDS = 10.0
 _CONSUMER = ConsumerSettings(
     auto_offset_reset="none",
     max_decompressed_bytes=MAX_DECOMPRESSED_BYTES,
-    prefetch_bytes=8 * MIB,
+    prefetch_bytes=4 * MIB,
     max_poll_records=2_000,
 )
 
