@@ -18,7 +18,7 @@ from flyq.backup.restoring.set_aside import is_kept_copy
 from flyq.model.inputs.typed_names import as_typed
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import UserChange
-from flyq.model.names import SCHEMAS_TOPIC
+from flyq.model.names import CREATED_BY_BROKERS
 from flyq.model.quota_subjects import split_subject
 from flyq.model.security import (
     CLUSTER,
@@ -175,7 +175,7 @@ class _Planner:
         before, after = inherited | current, inherited | defaults
         existing = {topic.name: topic for topic in self._cluster.topics}
         unlisted = [name for name, topic in existing.items() if name not in desired.topics and not topic.incomplete]
-        unlisted = [name for name in unlisted if name != SCHEMAS_TOPIC]  # other topics cannot be read without it
+        unlisted = [name for name in unlisted if name not in CREATED_BY_BROKERS]
         kept = [name for name in unlisted if is_kept_copy(existing[name])]
         plan.deleted_topics = self._pruned("topics", [name for name in unlisted if name not in kept])
         plan.deleted_topic_ids = [existing[name].topic_id for name in plan.deleted_topics]

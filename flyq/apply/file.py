@@ -30,7 +30,7 @@ from flyq.model.inputs.text import decode_text
 from flyq.model.inputs.typed_names import as_typed
 from flyq.model.limits import MAX_ACLS, MAX_BROKERS, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.backup import ClusterMetadata
-from flyq.model.names import SCHEMAS_TOPIC, check_changeable, check_topic_name
+from flyq.model.names import CREATED_BY_BROKERS, check_changeable, check_topic_name
 from flyq.model.nearest import did_you_mean
 from flyq.model.quota_subjects import canonical_subject
 from flyq.model.security import (
@@ -377,7 +377,7 @@ def state_document(cluster: ClusterMetadata, *, stored_names: bool = False) -> d
                 "configs": managed_configs(topic.configs),
             }
             for topic in sorted(cluster.topics, key=lambda topic: topic.name)
-            if not topic.incomplete and topic.name != SCHEMAS_TOPIC
+            if not topic.incomplete and topic.name not in CREATED_BY_BROKERS
         },
         "users": {name: {} for name in sorted(user.name for user in cluster.users)},
         "acls": _acl_entries(sorted(Acl(*astuple(acl)) for acl in cluster.acls), show),

@@ -6,9 +6,8 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from flyq.client.records import ConsumerRecord
-from flyq.model.dead_letters import KAFKA_PREFIX, LETTER_HEADERS, REPLAY_HEADER, FailureHeaders
+from flyq.model.dead_letters import FailureHeaders
 from flyq.model.queues.job_names import job_name
-from flyq.records.message import Headers
 
 
 class Letter(NamedTuple):
@@ -29,12 +28,6 @@ class Letter(NamedTuple):
     @property
     def name(self) -> str | None:
         return job_name(self.record.headers)
-
-
-def own_headers(record: ConsumerRecord) -> Headers:
-    """Return the headers that the record had before it failed or was replayed."""
-    added = (*LETTER_HEADERS, REPLAY_HEADER)
-    return [pair for pair in record.headers if pair[0] not in added and not pair[0].startswith(KAFKA_PREFIX)]
 
 
 class LetterFilter(NamedTuple):

@@ -8,14 +8,15 @@ A replay can be *addressed* to some groups, with one `REPLAY_HEADER` for each. H
 
 from __future__ import annotations
 
+import re
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Sequence
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import NamedTuple, Protocol, TypeVar
 
-from flyq.model.errors import InvalidRequest
-from flyq.model.limits import MAX_OFFSET_METADATA
+from flyq.model.errors import FlyqError, InvalidRequest
+from flyq.model.limits import CLOCK_SKEW_MS, MAX_OFFSET_METADATA
 from flyq.model.messages.history import WaitingDeadLetters
 from flyq.model.units import short_seconds
 
@@ -30,9 +31,53 @@ LETTER_HEADERS = tuple(
 """The headers that a handler's dead letter gains. If they do not all fit, the last ones are omitted."""
 REPLAY_HEADER = f"{FLYQ_PREFIX}replay-for"
 """Its value is the record's fingerprint, a space and a group ID."""
+EDITOR_HEADER = f"{FLYQ_PREFIX}edited-by"
+"""Its value is the principal that changed the record's value for a replay."""
 
+_ADDED_HEADERS = frozenset((*LETTER_HEADERS, REPLAY_HEADER))
+_ID = re.compile(r"([0-9]{1,9}):([0-9]{1,18})")
 _FORMAT = b"settled1"
 _MAX_ERROR_TYPE_LENGTH = 100
+
+
+def transactional_id_of(topic: str) -> bytes:
+    """Return the transactional ID with which a topic's letters are settled."""
+    return b"%b.%b" % (DEAD_LETTER_GROUP, topic.encode())
+
+
+def letter_position(text: str, error: type[FlyqError] = InvalidRequest) -> tuple[int, int]:
+    """Return the partition and offset that a letter's ID names, or raise `error`."""
+    if not isinstance(text, str) or (match := _ID.fullmatch(text)) is None:
+        raise error(f"an ID is PARTITION:OFFSET, such as 0:17, not {text!r:.60}")
+    return int(match[1]), int(match[2])
+
+
+def own_headers(headers: Iterable[tuple[str, bytes | None]]) -> list[tuple[str, bytes | None]]:
+    """Return the headers that a record had before it failed or was replayed."""
+    return [pair for pair in headers if pair[0] not in _ADDED_HEADERS and not pair[0].startswith(KAFKA_PREFIX)]
+
+
+class _Record(Protocol):
+    @property
+    def key(self) -> bytes | None: ...
+    @property
+    def value(self) -> bytes | None: ...
+    @property
+    def timestamp(self) -> int: ...
+
+
+_R = TypeVar("_R", bound=_Record)
+
+
+def original_or_copy(original: _R | None, copy: _R) -> _R | None:
+    """Return the record for which a broker's letter stands, or None if it is gone.
+
+    Such a letter lacks the record's headers and, by default, its key and value. `original` is the record that is now at
+    its source offset, which in a recreated topic is another one.
+    """
+    if copy.key is None and copy.value is None:
+        return original if original is not None and original.timestamp <= copy.timestamp + CLOCK_SKEW_MS else None
+    return original if original is not None and (original.key, original.value) == (copy.key, copy.value) else copy
 
 
 class FailureHeaders(NamedTuple):

@@ -12,6 +12,9 @@ _TEXT_MEMBER = re.compile(rb"(?![0-9A-Fa-f ]*\Z)[ -~]{17,}\Z")
 SCHEDULES_PREFIX = "flyq-schedules-"
 OUTBOX_PREFIX = "flyq-outbox-"
 SCHEMAS_TOPIC = "_schemas"
+RECEIPTS_TOPIC = "_dead_letter_receipts"
+CREATED_BY_BROKERS = frozenset({SCHEMAS_TOPIC, RECEIPTS_TOPIC})
+"""Topics that brokers create and write for their own use. Unlike the internal topics, they are in backups."""
 INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"})
 """Only `__consumer_offsets` exists in FlyQ. The names of Kafka's other internal topics are reserved for future use."""
 

@@ -52,6 +52,7 @@ class Peer(msgspec.Struct):
         is_confidential: The connection uses TLS or loopback, so it may carry a password or an OAuth token.
         library: With `library_version`, the software that the client says it is.
         activity: The client's `flyq.net.client_activity.ClientActivity`. None unless it is connected to this broker.
+        writes_receipts: A broker makes this request to settle the client's dead letters, and so may write a receipt.
     """
 
     remote: str = ""
@@ -76,6 +77,7 @@ class Peer(msgspec.Struct):
     library: str = ""
     library_version: str = ""
     activity: Any = None
+    writes_receipts: bool = False
 
     def has_left(self) -> bool:
         """Return whether the client is known to have closed its connection."""

@@ -26,7 +26,7 @@ USER_PREFIX = "User:"
 EVERY_USER = "User:*"
 """In ACLs and quotas, every authenticated principal. It does not include `anonymous`."""
 DEAD_LETTER_WRITER = "Broker:dead-letters"
-"""The principal with which brokers write dead letters (Q7). No client can have it, and no ACL can name it."""
+"""The principal with which brokers write dead letters (Q7) and read receipts. No client or ACL can have it."""
 CLUSTER = "cluster"
 """The name of the only resource of kind `cluster`."""
 SCRAM_ITERATIONS = 16_384

@@ -12,6 +12,7 @@ from flyq.model.messages import clients as cl
 from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
 from flyq.model.messages import core as m
+from flyq.model.messages import dead_letters as dl
 from flyq.model.messages import departures as dp
 from flyq.model.messages import group as g
 from flyq.model.messages import history as h
@@ -157,6 +158,8 @@ CANCEL_JOB = _register(115, "cancel_job", sh.CancelJobRequest, sh.CancelJobRespo
 DESCRIBE_CANCELLATIONS = _register(
     116, "describe_cancellations", sh.DescribeCancellationsRequest, sh.DescribeCancellationsResponse
 )
+SETTLE_DEAD_LETTERS = _register(110, "settle_dead_letters", dl.SettleDeadLettersRequest, dl.Settlement)
+DEAD_LETTER_HISTORY = _register(111, "dead_letter_history", dl.DeadLetterHistoryRequest, dl.DeadLetterHistoryResponse)
 
 
 def find_api(key: int, version: int) -> Api:

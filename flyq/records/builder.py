@@ -25,6 +25,7 @@ from flyq.records.header import (
     MAGIC,
     NO_PRODUCER,
     PREFIX_SIZE,
+    TRANSACTIONAL,
     BatchHeader,
     computed_crc,
     parse_header,
@@ -41,6 +42,7 @@ BODY_OVERHEAD = 32
 """An upper bound for the CBOR heads of the five columns."""
 
 LARGEST_TIMESTAMP = 2**62
+_ATTRIBUTES_LOW_BYTE = 22
 _LARGE_VALUE_BYTES = 4096
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
@@ -178,6 +180,11 @@ def finish_batch(batch: bytearray, count: int, base_timestamp: int, max_timestam
         base_timestamp, max_timestamp, NO_PRODUCER, -1, -1, count,
     )  # fmt: skip
     return _seal(batch) if checksum else batch
+
+
+def mark_transactional(batch: bytearray) -> None:
+    """Set a batch's transactional attribute. It is invalid until the caller passes it to `stamp_producer`."""
+    batch[_ATTRIBUTES_LOW_BYTE] |= TRANSACTIONAL
 
 
 def compress_batch(plain: bytearray, codec: int) -> bytearray:

@@ -21,7 +21,7 @@ from typing import Protocol, TypeAlias
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.model.registry import Registry
+from flyq.model.registry import Registry, WrongResult, integer_result
 from flyq.records.key_hashes import fnv1a as fnv1a
 from flyq.records.key_hashes import murmur2 as murmur2
 
@@ -141,3 +141,11 @@ PARTITIONERS.register(KAFKA_MURMUR2, partial(KafkaKeyHash, murmur2))
 PARTITIONERS.register(KAFKA_CRC32, partial(KafkaKeyHash, zlib.crc32))
 PARTITIONERS.register(KAFKA_FNV1A, partial(KafkaKeyHash, fnv1a_absolute))
 PARTITIONERS.register(KAFKA_FNV1A_REFERENCE, partial(KafkaKeyHash, fnv1a_masked))
+
+
+def choose_partition(partitioner: Partitioner, key: bytes | None, count: int) -> int:
+    """Return one record's partition. Raises `WrongResult` if the partitioner's choice is invalid."""
+    partition = integer_result(partitioner.for_keyless(count) if key is None else partitioner.for_key(key, count))
+    if not 0 <= partition < count:
+        raise WrongResult(f"it returned a partition outside the range 0 to {count - 1}")
+    return partition

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 from flyq.model.errors import QuotaExceeded
 from flyq.model.messages.backup import ExportRecordsRequest, RestoreRecordsRequest
 from flyq.model.messages.core import FetchRequest, Message, ProduceRequest
+from flyq.model.messages.dead_letters import SettleDeadLettersRequest
 from flyq.model.messages.lookup import LookupRequest
 from flyq.model.messages.share import ShareFetchRequest
 from flyq.model.quota_subjects import ADDRESS, DEFAULT, EVERY_CLIENT, escape_client_id, join_subject
@@ -46,7 +47,7 @@ _MIN_READ_SECONDS = 0.25
 
 def rates_of(request: type[Message]) -> tuple[str, ...]:
     """Return the rates that measure and delay a request. As in Kafka, byte rates cover only transfers of records."""
-    if issubclass(request, ProduceRequest | RestoreRecordsRequest):
+    if issubclass(request, ProduceRequest | RestoreRecordsRequest | SettleDeadLettersRequest):
         return WRITE_RATES
     is_read = issubclass(request, FetchRequest | ShareFetchRequest | LookupRequest | ExportRecordsRequest)
     return READ_RATES if is_read else OTHER_RATES

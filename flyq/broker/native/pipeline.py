@@ -22,6 +22,8 @@ from flyq.protocol import apis
 from flyq.protocol.request import Handler, Request
 from flyq.security.authn.logins import Logins
 
+_LEADER_REQUESTS = {apis.APIS[key].request: apis.APIS[key] for key in LEADER_APIS}
+
 
 class Pipeline:
     """A broker's `flyq.protocol.request.Handler`. `response_size_limit` returns the maximum response size in bytes."""
@@ -42,6 +44,7 @@ class Pipeline:
         """None on a standalone broker."""
         if cluster.peer_calls is not None:
             self.forwarding = Forwarding(cluster, cluster.peer_calls, self._execute, response_size_limit)
+            services.dead_letters.route = self._route
 
     def __call__(self, request: Request) -> ServiceResult:
         """Handle a request. Both the call and the returned awaitable may raise `FlyqError`."""
@@ -62,6 +65,12 @@ class Pipeline:
                 return self._forward(replace(request, message=message), forwarding.route, remote=False)
         # `_execute`, inlined for the hot path. The last argument is `metered`.
         return self._services.execute(ServiceRequest(peer, request.message, request.payload, request.stages, True))
+
+    def _route(self, request: ServiceRequest) -> ServiceResult:
+        """Execute a request that a service makes, on the partitions' leaders if it needs them."""
+        if (api := _LEADER_REQUESTS.get(type(request.message))) is None:
+            return self._services.execute(request)
+        return self(Request(api, api.max_version, 0, request.message, request.payload, request.peer))
 
     def _execute(self, request: Request, forward: ServiceHandler | None = None, remote: bool = False) -> ServiceResult:
         service_request = ServiceRequest(request.peer, request.message, request.payload, request.stages, metered=True)

@@ -32,6 +32,7 @@ from flyq.broker.services.coordination import groups
 from flyq.broker.services.coordination.kafka_groups import KafkaGroupHandlers
 from flyq.broker.services.coordination.kafka_offsets import KafkaOffsetHandlers
 from flyq.broker.services.coordination.transactions import TransactionHandlers
+from flyq.broker.services.dead_letters.handlers import DeadLetterHandlers
 from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.metadata import describe_metadata, describe_topics
 from flyq.broker.services.missing_topics import MissingTopicCheck
@@ -53,6 +54,7 @@ from flyq.model.messages import clients as cl
 from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
 from flyq.model.messages import core as m
+from flyq.model.messages import dead_letters as dl
 from flyq.model.messages import departures as dp
 from flyq.model.messages import group as g
 from flyq.model.messages import history as h
@@ -111,6 +113,7 @@ class Dependencies(NamedTuple):
     queues: Queues
     produce: ProduceHandler
     registry: SchemaRegistry
+    dead_letters: DeadLetterHandlers
 
     def new_controller(self) -> ClusterController:
         """Return a new helper that proposes cluster changes. Each helper has its own limit on proposals in flight."""
@@ -452,6 +455,16 @@ _DECLARED = (
     ServiceOperation(
         "alter_schemas", rg.AlterSchemasRequest, rg.SchemasResponse, lambda d: d.registry.alter,
         acl.on_subject(Operation.ALTER), quotas.RATES, audit.SCHEMAS,
+    ),
+    # Dead letters. Their handlers read and write as the client, which needs the permissions for that too.
+    ServiceOperation(
+        "settle_dead_letters", dl.SettleDeadLettersRequest, dl.Settlement, lambda d: d.dead_letters.settle,
+        acl.SETTLE_DEAD_LETTERS, quotas.RATES, audit.DEAD_LETTERS,
+    ),
+    ServiceOperation(
+        "dead_letter_history", dl.DeadLetterHistoryRequest, dl.DeadLetterHistoryResponse,
+        lambda d: d.dead_letters.history,
+        acl.READ_DEAD_LETTERS, quotas.RATES, audit.DENIALS_ONLY,
     ),
     # Consumer groups
     ServiceOperation(

@@ -3,6 +3,7 @@
 from flyq.client.admin.backups import BackupAdmin
 from flyq.client.admin.cluster import ClusterAdmin
 from flyq.client.admin.compaction import CompactionAdmin
+from flyq.client.admin.dead_letters import DeadLetterAdmin
 from flyq.client.admin.groups import GroupAdmin
 from flyq.client.admin.indexes import IndexAdmin
 from flyq.client.admin.log_level import LogLevelAdmin
@@ -18,6 +19,7 @@ from flyq.client.admin.transactions import TransactionAdmin
 class Admin(
     GroupAdmin,
     PauseAdmin,
+    DeadLetterAdmin,
     TopicAdmin,
     TransactionAdmin,
     ReassignmentAdmin,

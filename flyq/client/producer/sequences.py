@@ -21,13 +21,13 @@ from typing import NamedTuple
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue
 from flyq.model.errors import DeliveryUnknown, FencedProducer, FlyqError
-from flyq.records.header import TRANSACTIONAL, stamp_producer
+from flyq.records.builder import mark_transactional
+from flyq.records.header import stamp_producer
 
 MAX_UNACKNOWLEDGED_BATCHES = 5
 """The limit on a partition's numbered, unacknowledged batches. Brokers remember this many per producer (P3, P4)."""
 _SEQUENCE_MASK = 2**31 - 1
 _MAX_EPOCH = 2**15 - 1
-_ATTRIBUTES_LOW_BYTE = 22
 
 
 class Identity(NamedTuple):
@@ -204,7 +204,7 @@ class TransactionSequencer(Sequencer):
             queue.identity, queue.next_sequence = self.identity, 0 if previous is None else previous.next_sequence
         for batch in batches:
             assert batch.sealed is not None
-            batch.sealed[_ATTRIBUTES_LOW_BYTE] |= TRANSACTIONAL
+            mark_transactional(batch.sealed)
         super().number(queue, batches)
 
     def restart_sequence(self, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:

@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, TypeAlias
 
+from flyq.model.dead_letters import DEAD_LETTER_GROUP, transactional_id_of
 from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages import transaction as t
+from flyq.model.messages.dead_letters import SettleDeadLettersRequest
 from flyq.model.messages.kafka_admin import ConfigResource, ResourceConfigs
 from flyq.model.messages.kafka_cluster import ReplicaProducers
 from flyq.model.messages.kafka_group import NamedOffset
@@ -24,6 +26,7 @@ Need: TypeAlias = tuple[Operation, ResourceKind, str | int]
 """A required operation on a resource. The resource is a name or, if an integer, a topic id."""
 Needs: TypeAlias = Callable[[Any], Iterable[Need]]
 """Returns the permissions that a request, or one of its items, requires."""
+_LETTERS_GROUP = resource_name(DEAD_LETTER_GROUP)
 
 
 class PerItem(NamedTuple):
@@ -206,6 +209,20 @@ def _alter_group_needs(message: o.AlterGroupRequest) -> Iterable[Need]:
         yield Operation.ALTER_CONFIGS, ResourceKind.GROUP, name
 
 
+def _read_letters_needs(message: Any) -> Iterable[Need]:
+    return (Operation.READ, ResourceKind.TOPIC, message.topic), (Operation.DESCRIBE, ResourceKind.GROUP, _LETTERS_GROUP)
+
+
+def _settle_letters_needs(message: SettleDeadLettersRequest) -> Iterable[Need]:
+    if message.dry_run:
+        return _read_letters_needs(message)
+    return (
+        (Operation.READ, ResourceKind.TOPIC, message.topic),
+        (Operation.READ, ResourceKind.GROUP, _LETTERS_GROUP),
+        (Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, resource_name(transactional_id_of(message.topic))),
+    )
+
+
 def transactional(permission: Permission) -> Permission:
     """Return `permission`, extended to require WRITE on the request's transactional id."""
     return permission._replace(on_transactional_id=Operation.WRITE)
@@ -257,6 +274,8 @@ COMMIT_NAMED_OFFSETS = named_offsets(Operation.READ, Operation.READ)._replace(re
 SHARE_ACKNOWLEDGE = per_partition(Operation.READ, ShareAcknowledgeResult)._replace(whole=COMMIT_OFFSETS.whole)
 DESCRIBE_JOBS = per_partition(Operation.DESCRIBE, PartitionJobs)._replace(whole=on_group(Operation.DESCRIBE).whole)
 CANCEL_JOB = Permission(_reset_offsets_needs)
+READ_DEAD_LETTERS = Permission(_read_letters_needs)
+SETTLE_DEAD_LETTERS = Permission(_settle_letters_needs)
 ALTER_GROUP = Permission(_alter_group_needs)
 RESET_OFFSETS = Permission(_reset_offsets_needs)
 PAUSE_GROUP = Permission(_pause_group_needs)

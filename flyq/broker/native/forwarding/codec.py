@@ -25,7 +25,8 @@ from flyq.protocol.request import Peer, Request
 VERSION = 1
 MAX_BODY = MAX_METADATA + 4 * KIB
 """The size limit of a FORWARD body: the largest request metadata, plus room for the fields before it."""
-_WAIT_ONLY = 1
+_WAIT_ONLY, _WRITES_RECEIPTS = 1, 2
+"""The flags. The second is set only from `OPERATOR_ACTIONS_LEVEL` on."""
 
 _Name = Annotated[str, Meta(max_length=512)]
 _U16 = Annotated[int, Meta(ge=0, lt=2**16)]
@@ -68,9 +69,10 @@ def encode_forwarded(
 ) -> bytes:
     """Encode `message`, the part of `request` for one broker, together with the client's identity."""
     peer, version = request.peer, version_for(request.api, message)
+    flags = (_WAIT_ONLY if wait_only else 0) | (_WRITES_RECEIPTS if peer.writes_receipts else 0)
     wire = [
         VERSION, request.api.key, version, peer.principal[:512], peer.client_id[:512], peer.remote[:512],
-        fetch_id, cancel_fetch_id, _WAIT_ONLY if wait_only else 0, encode_message(message),
+        fetch_id, cancel_fetch_id, flags, encode_message(message),
     ]  # fmt: skip
     return cbor.encode(wire)
 
@@ -88,10 +90,11 @@ def decode_forwarded(body: Buffer) -> Forwarded:
         raise InvalidRequest(f"a forwarded request is not valid: {error.message}") from None
     except msgspec.ValidationError as error:
         raise InvalidRequest(f"a forwarded request has invalid fields: {error}") from None
-    if wire.version != VERSION or wire.flags > _WAIT_ONLY:
+    if wire.version != VERSION or wire.flags > _WAIT_ONLY | _WRITES_RECEIPTS:
         raise InvalidRequest(f"unsupported forwarded request: version {wire.version}, flags {wire.flags}")
     api = find_api(wire.api_key, wire.api_version)
     peer = Peer(remote=wire.remote, principal=wire.principal, client_id=wire.client_id, forward=False)
+    peer.writes_receipts = bool(wire.flags & _WRITES_RECEIPTS)
     message = decode_message(api.request, wire.message)
     return Forwarded(
         api, wire.api_version, message, peer, wire.fetch_id, wire.cancel_fetch_id, bool(wire.flags & _WAIT_ONLY)

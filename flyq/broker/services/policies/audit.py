@@ -13,6 +13,7 @@ from flyq.broker.services.policies.previous_values import previous_values
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAuthorized, error_from_code
 from flyq.model.messages.core import TopicAlteration
+from flyq.model.messages.dead_letters import SettleDeadLettersRequest
 from flyq.model.messages.offset import ResetOffsetsRequest
 from flyq.model.messages.pause import PauseGroupRequest, ResumeGroupRequest
 from flyq.model.messages.registry import LATEST, AlterSchemasRequest
@@ -119,6 +120,7 @@ STANDBY = AuditPolicy(
 ACKNOWLEDGE_DATA_LOSS = AuditPolicy(
     lambda message, image: [f"{_partition(message, image)} at recovery epoch {message.recovery_epoch}"]
 )
+DEAD_LETTERS = AuditPolicy(lambda message, image: [_settlement(message)])
 SUBJECT = AuditPolicy(lambda message, image: [message.subject])
 SCHEMAS = AuditPolicy(lambda message, image: [_schemas_change(message)])
 RECOVERY = AuditPolicy(
@@ -254,6 +256,12 @@ def _acl_changes(message: AlterAclsRequest) -> list[str]:
     for sign, acls in (("+", message.add), ("-", message.remove)):
         changes += [f"{sign} {Acl(*msgspec.structs.astuple(acl))}" for acl in acls]
     return changes
+
+
+def _settlement(message: SettleDeadLettersRequest) -> str:
+    """The receipts list all letters."""
+    to = "" if message.to is None else f" to {message.to}"
+    return f"{message.topic} ({message.action} {abbreviate(message.ids)}{to}): {message.reason or 'no reason given'}"
 
 
 def _schemas_change(message: AlterSchemasRequest) -> str:

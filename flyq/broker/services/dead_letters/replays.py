@@ -8,30 +8,38 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from flyq.dead_letters.letter import Letter
-from flyq.model.dead_letters import fingerprint
+from flyq.model.dead_letters import FailureHeaders, fingerprint
+from flyq.model.inputs.typed_names import id_text
+from flyq.model.messages.dead_letters import ReplayGroups
+from flyq.model.units import counted
+from flyq.records.message import StoredRecord
+
+_RECORD_OVERHEAD = 100
 
 
 class Destination(NamedTuple):
-    """Where to replay: `topic`, or else each letter's source. `partition_counts` has the topics that exist.
+    """Where to replay: `topic`, or else each letter's source. `writable` has the topics that the user may write.
 
-    If `addressed`, the records are only for the groups in which they failed. `readers` has each topic's groups.
-    `all_groups` accepts that other groups handle the records again.
+    `groups` is the user's choice of who should handle the records. `readers` has each topic's groups.
     """
 
     topic: str | None
-    partition_counts: Mapping[str, int]
-    addressed: bool = False
-    all_groups: bool = False
+    writable: Collection[str]
+    groups: ReplayGroups | None = None
     readers: Mapping[str | None, Collection[bytes]] = {}
 
-    def reaches_group(self, letter: LetterSummary) -> bool:
-        """Return whether the group in which the record failed is known to read this destination."""
-        return letter.group in self.readers.get(self.topic or letter.source_topic, ())
+    @property
+    def addressed(self) -> bool:
+        """Whether the records are only for the groups in which they failed."""
+        return self.groups == "failed"
+
+    def reaches(self, letter: LetterSummary, group: bytes | None) -> bool:
+        """Return whether a group is known to read the topic to which the letter goes."""
+        return group in self.readers.get(self.topic or letter.source_topic, ())
 
 
 class LetterSummary(Struct, gc=False):
-    """A waiting letter without its data. `content` distinguishes records that had the same offset in a topic."""
+    """A waiting letter, perhaps without its `record`. `content` distinguishes records that had the same offset."""
 
     partition: int
     offset: int
@@ -43,15 +51,16 @@ class LetterSummary(Struct, gc=False):
     group: bytes | None
     by_broker: bool
     content: bytes | None
+    record: StoredRecord | None = None
 
     @classmethod
-    def of(cls, letter: Letter, selected: bool) -> LetterSummary:
-        record, failure = letter.record, letter.failure
+    def of(cls, partition: int, record: StoredRecord, selected: bool) -> LetterSummary:
+        failure = FailureHeaders.of(record.headers)
         fields = record.key, record.value, *(value for _, value in record.headers)
         return cls(
-            record.partition,
+            partition,
             record.offset,
-            sum(len(field or b"") for field in fields),
+            sum(len(field) for field in fields if field) + _RECORD_OVERHEAD,
             selected,
             failure.source_topic,
             failure.source_partition,
@@ -94,14 +103,14 @@ def plan_replays(letters: Sequence[LetterSummary], destination: Destination) -> 
     for letter in letters:
         if not letter.selected and destination.topic in (None, letter.source_topic):
             replay = replays.get(_identity(letter, destination))
-            receives = not destination.addressed and destination.reaches_group(letter)
+            receives = not destination.addressed and destination.reaches(letter, letter.group)
             if replay and (receives or letter.group in failed_groups(replay)):
                 replay.append(letter)
     return _in_source_order(list(replays.values()))
 
 
 def _identity(letter: LetterSummary, destination: Destination) -> Hashable:
-    stays_waiting = destination.addressed and not destination.reaches_group(letter)
+    stays_waiting = destination.addressed and not destination.reaches(letter, letter.group)
     if letter.origin is None or letter.content is None or stays_waiting:
         return letter.id
     return letter.origin, letter.content
@@ -125,19 +134,25 @@ def failed_groups(replay: Replay) -> list[bytes]:
     return sorted({letter.group for letter in replay if letter.group})
 
 
-def needing_choice(replays: Iterable[Replay], destination: Destination) -> list[Replay]:
-    """Return the replays that go back to their source topic, unless the user has chosen the groups for them."""
-    if destination.addressed or destination.all_groups:
-        return []
-    with_source = (replay for replay in replays if replay[0].source_topic in destination.partition_counts)
-    return [replay for replay in with_source if destination.topic in (None, replay[0].source_topic)]
+def undecided(replays: Iterable[Replay], destination: Destination, *, sees_all_groups: bool) -> str:
+    """Return why the user must still choose the groups for the records that go back to their source, or ""."""
+    if destination.groups is not None:
+        return ""
+    with_source = (replay for replay in replays if replay[0].source_topic in destination.writable)
+    returning = [replay for replay in with_source if destination.topic in (None, replay[0].source_topic)]
+    if counts := other_groups(returning, destination):
+        listed = (f"{id_text(group)} ({counted(count, 'record')})" for group, count in sorted(counts.items()))
+        return f"other groups would handle the records again: {', '.join(listed)}"
+    if returning and not sees_all_groups:
+        return "you may not describe every group, so others might handle the records again"
+    return ""
 
 
 def other_groups(replays: Iterable[Replay], destination: Destination) -> Counter[bytes]:
     """Count for each group the records that it will fetch without having failed on them."""
     counts: Counter[bytes] = Counter()
     for replay in replays:
-        if not destination.addressed or destination.reaches_group(replay[0]):
+        if not destination.addressed or destination.reaches(replay[0], replay[0].group):
             readers = destination.readers.get(destination.topic or replay[0].source_topic, ())
             counts.update({*readers} - {*failed_groups(replay)})
     return counts

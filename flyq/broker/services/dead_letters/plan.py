@@ -4,23 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flyq.client.records import OffsetAndMetadata
-from flyq.dead_letters.replays import LetterSummary
 from flyq.model.dead_letters import Settled
-from flyq.model.errors import FlyqError
+from flyq.model.errors import InvalidRequest
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_OFFSET_METADATA
 
 
 class PartitionPlan:
-    """Call `add` for every record from `start` on, in order. `stored` is the state that was committed before."""
+    """Call `add` for every record from `start` on, in order.
 
-    def __init__(self, tp: TopicPartition, stored: Settled, start: int) -> None:
+    `stored` is the state that was committed before, and `index` the Raft index of the last commit.
+    """
+
+    def __init__(self, tp: TopicPartition, stored: Settled, start: int, index: int = 0) -> None:
         self.tp = tp
         self.stored = stored
-        self.selected: list[int] = []
-        self.letters: list[LetterSummary] = []
-        """For a replay, all waiting letters."""
+        self.index = index
         self._start = self._end = start
         self._waiting = bytearray()
         """A bit for each offset from `_start`."""
@@ -39,8 +38,8 @@ class PartitionPlan:
         self._waiting[byte] |= 1 << bit
         return True
 
-    def settle(self, offsets: Iterable[int], *, dry_run: bool = False) -> OffsetAndMetadata:
-        """Return the commit that also settles `offsets`. Raises `FlyqError` if it is too large."""
+    def settle(self, offsets: Iterable[int], *, dry_run: bool = False) -> Settled:
+        """Return the state that also settles `offsets`. Raises `InvalidRequest` if it is too large."""
         remaining, settled_end = self._waiting.copy(), self._settled_end
         for offset in offsets:
             byte, bit = divmod(offset - self._start, 8)
@@ -50,12 +49,12 @@ class PartitionPlan:
         first = self._start + (waiting & -waiting).bit_length() - 1 if waiting else self._end
         length = max(0, settled_end - first)
         bits = ~(waiting >> (first - self._start)) & ((1 << length) - 1)
-        metadata = Settled(first, bits.to_bytes((length + 7) // 8, "little"), self._newest_ms).metadata()
-        if len(metadata) > MAX_OFFSET_METADATA:
-            raise FlyqError(
-                f"{self.tp}: too many scattered letters would remain between the selected ones; use --count or --until "
-                "to select fewer, and replay or discard the other old letters before continuing"
+        state = Settled(first, bits.to_bytes((length + 7) // 8, "little"), self._newest_ms)
+        if len(state.metadata()) > MAX_OFFSET_METADATA:
+            raise InvalidRequest(
+                f"{self.tp}: too many scattered letters would remain between the selected ones; select fewer, "
+                "and replay or discard the other old letters before continuing"
             )
         if not dry_run:
             self._waiting, self._settled_end = remaining, settled_end
-        return OffsetAndMetadata(first, metadata.decode())
+        return state
