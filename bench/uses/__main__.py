@@ -17,7 +17,7 @@ from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.headline.command import positive
 from bench.options import Options
 from bench.table import format_number, text_table
-from bench.uses import commands, frames, http_produce, outbox, schemas, sessions
+from bench.uses import commands, dead_letters, frames, http_produce, outbox, schemas, sessions
 from bench.uses.row import Programs, Setup, milliseconds
 from bench.uses.schema_orders import OverlappingOrder, TaggedOrder, UntaggedOrder
 
@@ -37,6 +37,7 @@ ROWS = {
     "publish": Row(partial(sessions.publish_many, adds_first=False), "events as ORM objects"),
     "publish-after-adding": Row(partial(sessions.publish_many, adds_first=True), "events as ORM objects"),
     "http-produce": Row(http_produce.produce, "send_many"),
+    "replay": Row(dead_letters.replay, "sending as many records", 5),
     "send-avro-tagged": Row(partial(schemas.send, TaggedOrder, "avro"), "confluent-kafka's serializer", 1.3),
     "send-avro-untagged": Row(partial(schemas.send, UntaggedOrder, "avro"), "confluent-kafka's serializer", 1.3),
     "send-avro-overlapping": Row(partial(schemas.send, OverlappingOrder, "avro"), "confluent-kafka's serializer", 1.3),

@@ -30,6 +30,7 @@ from flyq.gateway.rest.decoding import NO_SCHEMAS, Schemas
 from flyq.gateway.rest.group_actions import GroupActions
 from flyq.gateway.rest.live import LiveStreams
 from flyq.gateway.rest.produce import RestProduce
+from flyq.gateway.rest.settling import RestSettling
 from flyq.gateway.rest.topics import Rest
 from flyq.gateway.session import session_routes
 from flyq.gateway.slow_readers import check_response_budget
@@ -235,6 +236,7 @@ class Gateway:
                 *rest.routes(),
                 *produce.routes(),
                 *GroupActions(self._registry, self._clock.wall_ms).routes(),
+                *RestSettling(self._registry).routes(),
                 *RegistryApi(self._registry).routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
                 *session_routes(self._logins),

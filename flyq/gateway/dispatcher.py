@@ -70,13 +70,13 @@ class RequestDispatcher:
         self.can_describe_cluster = can_describe_cluster
 
     async def __call__(
-        self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None
+        self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None, payload: bytes = b""
     ) -> tuple[R, Buffer]:
         """Return the response and its payload. Without `broker`, this broker or the partition leader responds."""
         peer = peer_of(request)
         if isinstance(message, m.FetchRequest | LookupRequest) and not _is_consumer(request):
             message = replace(message, monitoring=True)
-        native_request = Request(api, api.max_version, 0, message, memoryview(b""), peer, broker=broker)
+        native_request = Request(api, api.max_version, 0, message, memoryview(payload), peer, broker=broker)
         try:
             result = self._handler(native_request)
             if inspect.isawaitable(result):

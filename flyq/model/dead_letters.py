@@ -34,6 +34,11 @@ REPLAY_HEADER = f"{FLYQ_PREFIX}replay-for"
 EDITOR_HEADER = f"{FLYQ_PREFIX}edited-by"
 """Its value is the principal that changed the record's value for a replay."""
 
+_BROKER_HEADERS = tuple(
+    KAFKA_PREFIX + name
+    for name in ("topic", "partition", "offset", "timestamp", "delivery.count", "message", "group", "traceback")
+)
+"""What a broker's letter has instead of `LETTER_HEADERS`, in the same order."""
 _ADDED_HEADERS = frozenset((*LETTER_HEADERS, REPLAY_HEADER))
 _ID = re.compile(r"([0-9]{1,9}):([0-9]{1,18})")
 _FORMAT = b"settled1"
@@ -98,20 +103,21 @@ class FailureHeaders(NamedTuple):
 
     @classmethod
     def of(cls, headers: Sequence[tuple[str, bytes | None]]) -> FailureHeaders:
+        found = dict(headers)
         # A record that has failed in both ways has both kinds of headers. The later ones describe this failure.
-        origins = [name for name, _ in headers if name in ORIGIN_HEADERS]
-        by_broker = bool(origins) and origins[-1].startswith(KAFKA_PREFIX)
-        prefix = KAFKA_PREFIX if by_broker else FLYQ_PREFIX
-        found = {name.removeprefix(prefix): value for name, value in headers if name.startswith(prefix)}
+        origins = [name for name, _ in headers if name in ORIGIN_HEADERS] if ORIGIN_HEADERS[1] in found else ()
+        by_broker = bool(origins) and origins[-1] == ORIGIN_HEADERS[1]
+        names = _BROKER_HEADERS if by_broker else LETTER_HEADERS
+        topic, partition, offset, timestamp, attempts, error, group, traceback = map(found.get, names)
         return cls(
-            _text(found.get("topic")),
-            _number(found.get("partition")),
-            _number(found.get("offset")),
-            _number(found.get("timestamp")),
-            found.get("group"),
-            _number(found.get("delivery.count" if by_broker else "attempts")),
-            _text(found.get("message" if by_broker else "error")),
-            _text(found.get("traceback")),
+            _text(topic),
+            _number(partition),
+            _number(offset),
+            _number(timestamp),
+            group,
+            _number(attempts),
+            _text(error),
+            _text(traceback),
             by_broker,
         )
 
@@ -149,6 +155,12 @@ class Settled(NamedTuple):
 
     def is_waiting(self, offset: int, timestamp_ms: int) -> bool:
         return bool(self.count_waiting(offset, offset + 1, timestamp_ms))
+
+    def next_waiting(self, offset: int) -> int:
+        """Return the first offset from `offset` on that is not settled, for records that the bitmap applies to."""
+        start = max(offset, self.offset)
+        bits = int.from_bytes(self.bitmap, "little") >> (start - self.offset)
+        return start + (~bits & (bits + 1)).bit_length() - 1
 
     def waiting_end(self, offset: int, timestamp_ms: int) -> int:
         """Return the end of the waiting offsets before the record with this offset and timestamp."""

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
-from msgspec.structs import asdict
 
 from flyq.cli.common.options import format_option, with_admin
-from flyq.cli.common.output import Column, emit, format_time
-from flyq.model.messages.dead_letters import Receipt
+from flyq.cli.common.output import Column, emit, to_dict
+from flyq.model.inputs.times import format_time_ms
 from flyq.model.reports.limits import abbreviate
 from flyq.program.exit_codes import EXIT_CODES
 
@@ -17,7 +16,7 @@ if TYPE_CHECKING:
     from flyq.client.admin.client import AdminClient
 
 _COLUMNS = (
-    Column("TIME", "time_ms", format_time),
+    Column("TIME", "time_ms", format_time_ms),
     Column("USER", "user"),
     Column("ACTION", "action"),
     Column("LETTERS", "ids", abbreviate),
@@ -32,9 +31,5 @@ _COLUMNS = (
 @with_admin
 async def history(client: AdminClient, topic: str, count: int, form: str) -> None:
     """List who replayed or discarded letters of TOPIC, the newest first."""
-    rows = list(map(_document, await client.admin.dead_letter_history(topic, limit=count)))
+    rows = list(map(to_dict, await client.admin.dead_letter_history(topic, limit=count)))
     emit(form, {"receipts": rows}, rows, _COLUMNS)
-
-
-def _document(receipt: Receipt) -> dict[str, Any]:
-    return asdict(receipt) | {"records": list(map(asdict, receipt.records))}

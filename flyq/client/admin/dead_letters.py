@@ -94,7 +94,8 @@ class DeadLetterAdmin(BaseAdmin):
         receipts: list[dl.Receipt] = []
         before = None
         while len(receipts) < limit:
-            request = dl.DeadLetterHistoryRequest(topic, min(limit - len(receipts), dl.MAX_RECEIPTS_PER_REQUEST), before)
+            count = min(limit - len(receipts), dl.MAX_RECEIPTS_PER_REQUEST)
+            request = dl.DeadLetterHistoryRequest(topic, count, before)
             try:
                 page = await self._executor.read(apis.DEAD_LETTER_HISTORY, request)
             except UnknownApi:
@@ -107,7 +108,7 @@ class DeadLetterAdmin(BaseAdmin):
     async def _settle_letters(
         self, request: dl.SettleDeadLettersRequest, value: bytes | None, total: dl.Settlement
     ) -> dl.Settlement:
-        """Send any number of IDs, and add each response to `total`, which therefore shows the progress after an error."""
+        """Send any number of IDs, and add each response to `total`, which shows the progress after an error."""
         if len(request.reason) > dl.MAX_REASON_LENGTH:
             raise UsageError(f"a reason can have at most {dl.MAX_REASON_LENGTH} characters")
         ids = list(dict.fromkeys("{}:{}".format(*letter_position(text, UsageError)) for text in request.ids))
@@ -126,9 +127,10 @@ class DeadLetterAdmin(BaseAdmin):
         connection = await cluster.retrying(cluster.any_connection)
         body = () if value is None else (value,)
         try:
-            return (await cluster.request(connection, api, request, api.response, timeout=_SETTLE_SECONDS, body=body))[0]
+            reply = await cluster.request(connection, api, request, api.response, timeout=_SETTLE_SECONDS, body=body)
         except UnknownApi:
             raise InvalidRequest(f"settling dead letters {_OLD_BROKER}") from None
+        return reply[0]
 
 
 def _add(total: dl.Settlement, part: dl.Settlement) -> None:

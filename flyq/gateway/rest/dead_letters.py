@@ -1,24 +1,26 @@
-"""`GET /v1/dead-letters/{name}`: a topic's newest waiting letters, read with the permissions of the caller."""
+"""`GET /v1/dead-letters/{name}`: a topic's waiting letters, read with the permissions of the caller."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import Any
 
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number
+from flyq.gateway.query import flag
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.decoding import Decoding, Schemas, run_decoding
 from flyq.gateway.rest.held_back import held_back
-from flyq.gateway.rest.letter_list import ListedLetter, newest_waiting, summarize
+from flyq.gateway.rest.letter_list import ListedLetter, Wanted, first_page, newest_waiting, summarize
 from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
 from flyq.host.concurrency.client_queue import ClientQueue
-from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled
-from flyq.model.errors import error_from_code
+from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled, letter_position
+from flyq.model.errors import InvalidRequest, error_from_code
 from flyq.model.limits import KIB, MIB
 from flyq.model.log_start import overtaking_start
 from flyq.model.messages import core as m
@@ -62,31 +64,50 @@ class RestDeadLetters:
         return [web.get("/v1/dead-letters/{name}", self.letters)]
 
     async def letters(self, request: web.Request) -> web.Response:
-        """Count the waiting letters by name and error, and list the newest. Accepts `?limit=` and filters."""
-        limit = number(request.query.get("limit", "100"), "limit", 1, MAX_LISTED)
+        """Count the waiting letters by name and error, and list the newest. Accepts a limit, a cursor and filters."""
+        query = request.query
+        limit, ends = number(query.get("limit", "100"), "limit", 1, MAX_LISTED), _parse_cursor(query.get("cursor"))
         topic = await self._dispatch.topic(request)
-        scan = _Scan(
-            self._dispatch, request, topic.topic_id, await settled_letters(self._dispatch, request, topic.topic_id)
-        )
-        await scan.find_ranges(len(topic.partitions))
+        settled = await settled_letters(self._dispatch, request, topic.topic_id)
+        has_state = bool(settled)
+        scan = _Scan(self._dispatch, request, topic.topic_id, settled)
+        await scan.find_ranges(len(topic.partitions), ends)
         available = (it for it in range(len(topic.partitions)) if it not in scan.unavailable)
         held = await held_back(self._dispatch, request, topic.topic_id, available)
         decoding = self._schemas.decoding_for(request)
         async with self._queue.turn(peer_of(request)):
             await scan.read(decoding)
-        name, error_type = request.query.get("name"), request.query.get("error_type")
-        summary = summarize(scan.letters, name, error_type, limit, self._wall_ms())
+        is_ordinary = bool(scan.letters) and not has_state and not any(it.source_topic for it in scan.letters)
+        letters = [] if is_ordinary else scan.letters
+        unread = {} if is_ordinary else {partition: offsets.stop for partition, offsets in scan.unread}
+        summary = await asyncio.to_thread(_summary, letters, unread, query, limit, self._wall_ms())
         if decoding is not None:
             decoding.name_schemas(summary["letters"], topic.name)
-        return json_response(
-            {
-                "topic": topic.name,
-                **summary,
-                "more": bool(scan.unread),
-                **scan.unavailable.fields(),
-                **held,
-            }
-        )
+        flags = {"more": bool(unread), "is_ordinary_topic": is_ordinary}
+        return json_response({"topic": topic.name, **summary, **flags, **scan.unavailable.fields(), **held})
+
+
+def _summary(
+    letters: Sequence[ListedLetter], unread: Mapping[int, int], query: Mapping[str, str], limit: int, now_ms: int
+) -> dict[str, Any]:
+    """An empty filter selects the letters without a name, an error or a message."""
+    filters = {field: query[field] for field in ("name", "error_type", "message") if field in query}
+    matching = [it for it in letters if all((getattr(it, field) or "") == text for field, text in filters.items())]
+    page, ends = first_page(matching, unread, limit)
+    return summarize(letters, now_ms) | {
+        "matching": len(matching),
+        "letters": [letter.row(now_ms) for letter in page],
+        "cursor": ",".join(f"{partition}:{end}" for partition, end in sorted(ends.items())) or None,
+        **({"ids": [f"{it.partition}:{it.offset}" for it in matching]} if flag(query, "ids") else {}),
+    }
+
+
+def _parse_cursor(cursor: str | None) -> dict[int, int] | None:
+    """Return the offset below which to read each partition that has older letters."""
+    try:
+        return dict(map(letter_position, cursor.split(","))) if cursor else None
+    except InvalidRequest:
+        raise InvalidRequest("`cursor` must be that of an earlier response") from None
 
 
 class _Scan:
@@ -103,15 +124,16 @@ class _Scan:
         self._topic_id = topic_id
         self._settled = settled
 
-    async def find_ranges(self, partitions: int) -> None:
+    async def find_ranges(self, partitions: int, ends: Mapping[int, int] | None) -> None:
         async def offsets(at: int) -> list[m.OffsetResult]:
             message = m.ListOffsetsRequest([m.OffsetQuery(self._topic_id, each, at) for each in range(partitions)])
             return (await self._dispatch(self._request, apis.LIST_OFFSETS, message))[0].partitions
 
         for start, end in zip(*await asyncio.gather(offsets(m.AT_EARLIEST), offsets(m.AT_LATEST)), strict=True):
             first = max(start.offset, self._settled[start.partition].offset)
-            if self._succeeded(start) and self._succeeded(end) and first < end.offset:
-                self.unread.append((start.partition, range(first, end.offset)))
+            stop = end.offset if ends is None else min(end.offset, ends.get(start.partition, 0))
+            if self._succeeded(start) and self._succeeded(end) and first < stop:
+                self.unread.append((start.partition, range(first, stop)))
 
     async def read(self, decoding: Decoding | None) -> None:
         loop = asyncio.get_running_loop()
@@ -126,8 +148,9 @@ class _Scan:
                 continue
             if not self._succeeded(response.partitions[0]) or not len(data):
                 continue
+            wanted = Wanted(self._settled[partition], self._request.query.get("error", ""))
             found, end = await run_decoding(
-                decoding, partial(newest_waiting, data, partition, offsets, self._settled[partition], limit, decoding)
+                decoding, partial(newest_waiting, data, partition, offsets, wanted, limit, decoding)
             )
             self.letters += found
             size += len(data)

@@ -1,11 +1,15 @@
-"""Collects waiting dead letters from record batches, and groups them by name and type of error. No I/O."""
+"""Collects waiting dead letters from record batches, and groups them by name and error. No I/O."""
 
 from __future__ import annotations
 
 import codecs
 import heapq
+import re
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from itertools import islice
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from flyq.gateway.rest.browsing import decoded_fields
@@ -21,6 +25,9 @@ from flyq.records.header import check_batch, iter_headers
 from flyq.records.message import StoredRecord
 
 MAX_ERROR_TYPES = 50
+_MAX_MESSAGES = 10
+"""The messages of one name and error type that are counted separately."""
+_WORD = re.compile(r"\w+(?:[.:-]\w+)*")
 _MAX_GROUPS = 10
 _MAX_TEXT = 250
 _DECODED_BYTES = 8 * MIB
@@ -58,12 +65,22 @@ class ListedLetter(NamedTuple):
             None if decoding is None else decoded_fields(record, ("key",), _MAX_TEXT, decoding),
         )
 
+    @property
+    def message(self) -> str:
+        """The error after its type, with `#` for each word that has a digit, such as an ID."""
+        return _pattern((self.error or "").partition(":")[2].strip())
+
     def row(self, now_ms: int) -> dict[str, Any]:
         """Return the letter's JSON fields."""
         fields = self._asdict() | {"age_seconds": age_seconds(self.timestamp, now_ms)}
         if not self.decoded:
             del fields["decoded"]
         return fields
+
+
+@lru_cache(1024)
+def _pattern(message: str) -> str:
+    return _WORD.sub(lambda word: "#" if any(map(str.isdigit, word[0])) else word[0], message)
 
 
 def _shortened(text: str) -> str:
@@ -79,8 +96,20 @@ def _key_text(key: bytes) -> str:
         return _shortened(start.hex(" "))
 
 
+class Wanted(NamedTuple):
+    """The waiting letters whose error contains `text`, in any case."""
+
+    settled: Settled
+    text: str = ""
+
+    def matches(self, record: StoredRecord) -> bool:
+        if not self.settled.is_waiting(record.offset, record.timestamp):
+            return False
+        return not self.text or self.text.casefold() in (FailureHeaders.of(record.headers).error or "").casefold()
+
+
 def newest_waiting(
-    data: Buffer, partition: int, offsets: range, settled: Settled, limit: int, decoding: Decoding | None
+    data: Buffer, partition: int, offsets: range, wanted: Wanted, limit: int, decoding: Decoding | None
 ) -> tuple[list[ListedLetter], int]:
     """Return up to `limit` of the last waiting letters in `offsets`, and the offset below which to continue.
 
@@ -93,7 +122,7 @@ def newest_waiting(
         if header.record_count:
             with open_slices(memoryview(data)[position : position + header.size], header) as slices:
                 records: Iterable[StoredRecord] = (
-                    r for r in slices.records() if r.offset in offsets and settled.is_waiting(r.offset, r.timestamp)
+                    r for r in slices.records() if r.offset in offsets and wanted.matches(r)
                 )
                 if decoding is not None:
                     records = decoding.ahead_of(records, ("key",))
@@ -104,29 +133,53 @@ def newest_waiting(
             return letters, letters[-1].offset
         end = min(end, header.base_offset)
         if header.record_count:
-            end = settled.waiting_end(end, header.max_timestamp)
+            end = wanted.settled.waiting_end(end, header.max_timestamp)
         if decoded >= _DECODED_BYTES or end < header.base_offset:
             break
     return letters, end
 
 
-def summarize(
-    letters: Sequence[ListedLetter], name: str | None, error_type: str | None, limit: int, now_ms: int
-) -> dict[str, Any]:
-    """Return the most frequent failures, and the newest letters with this name and error type ("" for none)."""
+def summarize(letters: Sequence[ListedLetter], now_ms: int) -> dict[str, Any]:
+    """Return the most frequent failures."""
     errors = _grouped(letters, ("error_type",))
     failures = _grouped(letters, ("name", "error_type"))
-    matching = [it for it in letters if name in (None, it.name or "") and error_type in (None, it.error_type or "")]
-    rows = [it.row(now_ms) for it in heapq.nlargest(limit, matching)]
     return {
         "waiting": len(letters),
         "error_types": len(errors),
         "errors": [key | _counts(found, now_ms) for key, found in errors[:MAX_ERROR_TYPES]],
         "failure_types": len(failures),
-        "failures": [key | _counts(found, now_ms) for key, found in failures[:MAX_ERROR_TYPES]],
-        "matching": len(matching),
-        "letters": rows,
+        "failures": [
+            key | _counts(found, now_ms) | {"messages": _messages(found, now_ms)}
+            for key, found in failures[:MAX_ERROR_TYPES]
+        ],
     }
+
+
+def _messages(letters: Sequence[ListedLetter], now_ms: int) -> list[dict[str, Any]]:
+    """Count the letters of each message. If there are many, the rare ones share a row whose `message` is None."""
+    groups = _grouped(letters, ("message",))
+    own = groups if len(groups) <= _MAX_MESSAGES else [it for it in groups[:_MAX_MESSAGES] if len(it[1]) > 1]
+    rows = [key | _counts(found, now_ms) for key, found in own]
+    if others := [letter for _, found in groups[len(own) :] for letter in found]:
+        rows.append({"message": None} | _counts(others, now_ms))
+    return rows
+
+
+def first_page(
+    letters: Iterable[ListedLetter], unread: Mapping[int, int], limit: int
+) -> tuple[list[ListedLetter], dict[int, int]]:
+    """Return the newest letters, and for each partition that may have more, the offset below which they are.
+
+    `letters` are in descending order within each partition, and `unread` has the offsets at which their scan ended.
+    """
+    by_partition: dict[int, list[ListedLetter]] = defaultdict(list)
+    for letter in letters:
+        by_partition[letter.partition].append(letter)
+    newest_first = heapq.merge(*by_partition.values(), key=attrgetter("timestamp", "partition"), reverse=True)
+    page = list(islice(newest_first, limit))
+    listed = Counter(letter.partition for letter in page)
+    ends = {it: found[listed[it]].offset + 1 for it, found in by_partition.items() if listed[it] < len(found)}
+    return page, {**unread, **ends}
 
 
 def _grouped(letters: Iterable[ListedLetter], fields: Sequence[str]) -> list[tuple[dict[str, str], list[ListedLetter]]]:

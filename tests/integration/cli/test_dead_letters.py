@@ -17,19 +17,26 @@ from urllib.parse import quote
 import pytest
 
 from flyq import Retry, connect, sync
-from flyq.client.admin.admin import Admin
-from flyq.client.producer.transactions.transaction import Transaction
-from flyq.dead_letters import plan, reading, settling
+from flyq.broker.services.dead_letters import audience, handlers, plan, reading, settling
+from flyq.broker.services.dead_letters.transaction import Transaction
+from flyq.cli.dead_letters import command
+from flyq.client.admin import dead_letters as admin
 from flyq.dead_letters.reading import LetterReader
-from flyq.dead_letters.replays import Destination
-from flyq.dead_letters.settling import Settler
 from flyq.model.dead_letters import skips_replay
-from flyq.model.errors import FencedProducer, NotAvailable, OffsetOutOfRange
+from flyq.model.errors import NotAvailable, OffsetOutOfRange
 from flyq.model.ids import TopicPartition
+from flyq.testing import FlyqBroker
 from tests.support.brokers.pages import page
 from tests.support.commands import START_SECONDS, environment
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def address():
+    """The broker runs in this process, so that tests can make it fail."""
+    with FlyqBroker() as broker:
+        yield broker.bootstrap_servers
 
 
 @pytest.fixture
@@ -211,47 +218,38 @@ def test_letters_of_kafka_share_groups(flyq, address, topic, dlq):
     assert (left["source_offset"], left["attempts"], left["error"]) == (50, 5, "m")
 
 
-def test_an_interrupted_replay_continues(flyq, topic, dlq, letters, monkeypatch):
-    flush, calls = Transaction._flush, []
+def fail_the_second_commit(monkeypatch):
+    commit, calls = Transaction.commit, []
 
-    async def fail_after_writing(self):
-        await flush(self)
+    async def failing(self, *arguments):
         calls.append(self)
-        if len(calls) == 3:
-            raise OSError("interrupted")
+        if len(calls) == 2:
+            raise NotAvailable("interrupted")
+        return await commit(self, *arguments)
 
+    monkeypatch.setattr(Transaction, "commit", failing)
+
+
+def test_an_interrupted_replay_continues(flyq, topic, dlq, letters, monkeypatch):
     monkeypatch.setattr(settling, "TRANSACTION_RECORDS", 2)
-    monkeypatch.setattr(Transaction, "_flush", fail_after_writing)
-    assert "stopped after 2 confirmed letters, at 0:4 to 0:6" in flyq("dead-letters", "replay", dlq, "--all", "-y").err
+    fail_the_second_commit(monkeypatch)
+    errors = flyq("dead-letters", "replay", dlq, "--all", "-y").err
+    assert "stopped after 2 confirmed letters" in errors and "interrupted (at 0:4 to 0:6)" in errors
     assert flyq("dead-letters", "replay", dlq, "--all", "-y").code == 0
     assert list(map(int, written(flyq, topic))) == list(range(12))
 
 
-@pytest.mark.parametrize("overtaken_at", [b"1", b"5"])
-def test_two_replays_at_once_repeat_nothing(flyq, address, topic, dlq, letters, monkeypatch, overtaken_at):
-    """Letter 0 stays waiting, so the two commit the same offset with different bitmaps."""
+def test_a_large_selection_takes_several_requests(flyq, address, topic, dlq, monkeypatch):
+    monkeypatch.setattr(admin.dl, "MAX_LETTERS_PER_REQUEST", 5)
+    monkeypatch.setattr(command, "MAX_LETTERS_PER_REQUEST", 5)
     monkeypatch.setattr(settling, "TRANSACTION_RECORDS", 2)
-
-    async def both():
-        async with connect(address) as client:
-            plans = [
-                await LetterReader(client, print).scan(dlq, lambda letter: letter.record.value != b"0", for_replay=True)
-                for _ in range(2)
-            ]
-            first, second = (Settler(LetterReader(client, print), dlq, Destination(None, {topic: 3})) for _ in range(2))
-
-            async def route(letter, *others):
-                if letter.record.value == overtaken_at:
-                    await second.run(plans[1])
-                return await second._route(letter, *others)
-
-            first._route = route
-            with pytest.raises(FencedProducer, match="another replay or discard"):
-                await first.run(plans[0])
-
-    asyncio.run(both())
-    assert list(map(int, written(flyq, topic))) == list(range(1, 12))
-    assert waiting(flyq, dlq) == [0]
+    monkeypatch.setattr(handlers, "REQUEST_SECONDS", 0)
+    store_offsets(flyq, "b", topic)
+    fail(address, topic, dlq, *(("a", n, 0) for n in range(0, 12, 2)), *(("b", n, 1) for n in range(12)))
+    options = "dead-letters", "replay", dlq, "--all", "--all-groups"
+    assert flyq(*options, "--dry-run").out.endswith(b"would replay 18 of 18 letters as 12 records\n")
+    assert flyq(*options, "-y").out == b"replayed 18 of 18 letters as 12 records\n"
+    assert list(map(int, written(flyq, topic))) == list(range(12))
 
 
 def test_a_pipe_into_a_mistyped_topic_commits_nothing(flyq, spawn, address, topic, dlq, letters):
@@ -306,7 +304,7 @@ def test_a_replay_for_other_groups_needs_a_choice(flyq, address, topic, dlq, cho
 
 def test_a_replay_is_refused_if_the_groups_are_unavailable(flyq, address, topic, dlq, monkeypatch):
     fail(address, topic, dlq, ("a", 0, 0))
-    monkeypatch.setattr(Admin, "list_groups", AsyncMock(side_effect=NotAvailable("no controller")))
+    monkeypatch.setattr(audience, "_describe_all", AsyncMock(side_effect=NotAvailable("no controller")))
     refused = flyq("dead-letters", "replay", dlq, "--all", "-y")
     assert refused.code and "cannot check which groups" in refused.err
     assert written(flyq, topic) == []
@@ -316,17 +314,9 @@ def test_a_replay_is_refused_if_the_groups_are_unavailable(flyq, address, topic,
 def test_a_record_that_failed_in_two_groups_is_written_once_and_in_order(flyq, address, topic, dlq, monkeypatch):
     fail(address, topic, dlq, ("a", 2, 0), ("b", 1, 0), ("a", 3, 0), ("b", 2, 1), ("b", 3, 1), ("a", 1, 1), ("a", 1, 1))
     store_offsets(flyq, "b", topic)
-    flush, calls = Transaction._flush, []
-
-    async def fail_the_second_record(self):
-        await flush(self)
-        calls.append(self)
-        if len(calls) == 3:
-            raise OSError("interrupted")
-
     monkeypatch.setattr(settling, "TRANSACTION_RECORDS", 1)
-    monkeypatch.setattr(reading, "READ_AHEAD_BYTES", 2000)
-    monkeypatch.setattr(Transaction, "_flush", fail_the_second_record)
+    monkeypatch.setattr(reading, "KEPT_BYTES", 200)
+    fail_the_second_commit(monkeypatch)
     assert "stopped after 3 confirmed" in flyq("dead-letters", "replay", dlq, "--all", "-y").err
     result = flyq("dead-letters", "replay", dlq, "-g", "a", "-y")
     assert result.out == b"replayed 4 of 4 letters as 2 records\n" and "are included (2)" in result.err
@@ -449,14 +439,13 @@ def test_a_replay_fails_if_its_letters_are_deleted_meanwhile(flyq, address, topi
         for value in (b"0", b"1"):
             producer.send(dlq, value, partition=0, headers={"flyq-topic": topic.encode()})
 
-    read_letters = LetterReader.read_letters
+    send = command._send
 
-    async def delete_and_read(reader, *arguments):
-        await reader.client.admin.delete_records({TopicPartition(dlq, 0): 1})
-        async for found in read_letters(reader, *arguments):
-            yield found
+    async def delete_and_send(client, *arguments):
+        await client.admin.delete_records({TopicPartition(dlq, 0): 1})
+        return await send(client, *arguments)
 
-    monkeypatch.setattr(LetterReader, "read_letters", delete_and_read)
+    monkeypatch.setattr(command, "_send", delete_and_send)
     done = flyq("dead-letters", "replay", dlq, "--all", "--to", topic, "-y")
     assert done.code != 0
-    assert "run the command again" in done.err
+    assert "0:0 was deleted meanwhile" in done.err

@@ -5,8 +5,6 @@ import asyncio
 import pytest
 
 from flyq.broker.monitoring.groups import dead_letters as monitoring
-from flyq.dead_letters.reading import LetterReader
-from flyq.dead_letters.settling import Settler
 from flyq.gateway.rest import dead_letters as rest
 from flyq.model.security import Acl, Operation, ResourceKind
 from tests.support.waiting import until
@@ -41,8 +39,7 @@ async def token(client, user):
 
 
 async def discard(client, keys):
-    reader = LetterReader(client, print)
-    await Settler(reader, "dead", None).run(await reader.scan("dead", lambda letter: int(letter.record.key) in keys))
+    await client.admin.discard_dead_letters("dead", [f"0:{key + key // 20}" for key in keys])
 
 
 async def test_the_list_follows_acls_and_limits(secure, client, monkeypatch):

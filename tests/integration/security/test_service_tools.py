@@ -102,6 +102,7 @@ async def test_a_replay_is_refused_if_groups_may_be_hidden(secure, operator, pyt
 
 async def test_a_replay_waits_for_a_read_quota(secure, operator, python):
     await secure.user("app", REPLAY_ACLS)
+    await operator.admin.alter_topics({"dead": {"set": {"max.message.bytes": 100_000}}})  # so that it takes two reads
     await write_letters(operator, 50, 10_000)
     await operator.admin.alter_quota("User:app", {"bytes_out_per_second": 5_000})
     replay = await python(*REPLAY, "--timeout", "4s")
@@ -111,25 +112,21 @@ async def test_a_replay_waits_for_a_read_quota(secure, operator, python):
     assert await keys(operator) == list(range(50))
 
 
-async def test_sigterm_aborts_the_transaction_of_a_throttled_replay(secure, operator, python):
+async def test_a_write_quota_delays_a_replay_between_its_transactions(secure, operator, python):
     await secure.user("app", REPLAY_ACLS)
-    await write_letters(operator, 100, 10_000)
-    # With small batches, the quota keeps the first transaction open.
-    await operator.admin.alter_topics({"orders": {"set": {"max.message.bytes": 15_000}}})
+    await write_letters(operator, 150, 10_000)
     await operator.admin.alter_quota("User:app", {"bytes_in_per_second": 10_000})
     replay = await python(*REPLAY)
-    async with operator.consumer("orders", isolation_level="read_uncommitted", auto_offset_reset="earliest") as reader:
+    async with operator.consumer("orders", auto_offset_reset="earliest") as reader:
         await asyncio.wait_for(reader.getone(), START_SECONDS)
     replay.terminate()
     code, errors = await outcome(replay)
     assert code and "safe to run the command again" in errors
-    # The markers follow the response to the abort.
-    await until(lambda: not secure.broker.core.image.transactions.get(b"flyq-dead-letters.dead").unmarked)
-    [transaction] = (await operator.admin.describe_transactions(["flyq-dead-letters.dead"])).values()
-    assert transaction.state == "aborted"
+    [receipt] = await operator.admin.dead_letter_history("dead")
+    assert receipt.user == "User:app" and len(await keys(operator)) == len(receipt.ids) < 150
     await operator.admin.alter_quota("User:app", remove=["bytes_in_per_second"])
     assert await outcome(await python(*REPLAY)) == (0, "")
-    assert await keys(operator) == list(range(100))
+    assert await keys(operator) == list(range(150))
 
 
 async def test_a_throttled_relay_keeps_the_rows_of_a_forbidden_topic(secure, operator, python, tmp_path):

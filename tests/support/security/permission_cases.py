@@ -10,6 +10,7 @@ from flyq.model.messages import clients as cl
 from flyq.model.messages import cluster as c
 from flyq.model.messages import compaction as k
 from flyq.model.messages import core as m
+from flyq.model.messages import dead_letters as dl
 from flyq.model.messages import departures as dp
 from flyq.model.messages import group as g
 from flyq.model.messages import history as h
@@ -79,6 +80,17 @@ CASES: dict[Api, Case] = {
     apis.INIT_TRANSACTIONS: Case(t.InitTransactionsRequest(b"billing"), (WRITE_ID,)),
     apis.END_TRANSACTION: Case(
         t.EndTransactionRequest(b"billing", 7, 0, True, offsets=[COMMIT]), (WRITE_ID, READ_GROUP, READ)
+    ),
+    apis.SETTLE_DEAD_LETTERS: Case(
+        dl.SettleDeadLettersRequest("orders", "discard", ["0:0"]),
+        (
+            READ,
+            (OP.READ, KIND.GROUP, "flyq-dead-letters"),
+            (OP.WRITE, KIND.TRANSACTIONAL_ID, "flyq-dead-letters.orders"),
+        ),
+    ),
+    apis.DEAD_LETTER_HISTORY: Case(
+        dl.DeadLetterHistoryRequest("orders"), (READ, (OP.DESCRIBE, KIND.GROUP, "flyq-dead-letters"))
     ),
     apis.DESCRIBE_TRANSACTIONS: Case(t.DescribeTransactionsRequest([b"billing"]), (SEE_ID,)),
     apis.ABORT_TRANSACTION: Case(t.AbortTransactionRequest(b"billing"), (WRITE_ID,)),

@@ -11,7 +11,7 @@ from flyq.model.limits import MAX_OFFSET_METADATA
 
 
 class PartitionPlan:
-    """Call `add` for every record from `start` on, in order.
+    """Call `add` for every record from `start` on, or `skip` for some ranges, in order.
 
     `stored` is the state that was committed before, and `index` the Raft index of the last commit.
     """
@@ -37,6 +37,18 @@ class PartitionPlan:
         self._waiting += bytes(max(0, byte + 1 - len(self._waiting)))
         self._waiting[byte] |= 1 << bit
         return True
+
+    def skip(self, start: int, end: int) -> None:
+        """Keep the stored state of offsets that are not read. A transaction marker among them counts as waiting."""
+        if start >= end:
+            return
+        mask = (1 << (end - start)) - 1
+        settled = int.from_bytes(self.stored.bitmap, "little") >> (start - self.stored.offset) & mask
+        waiting = int.from_bytes(self._waiting, "little") | (~settled & mask) << (start - self._start)
+        self._waiting = bytearray(waiting.to_bytes((waiting.bit_length() + 7) // 8, "little"))
+        self._end, self._newest_ms = end, max(self._newest_ms, self.stored.newest_ms)
+        if settled:
+            self._settled_end = start + settled.bit_length()
 
     def settle(self, offsets: Iterable[int], *, dry_run: bool = False) -> Settled:
         """Return the state that also settles `offsets`. Raises `InvalidRequest` if it is too large."""

@@ -13,16 +13,17 @@ from flyq.broker.services.dead_letters.plan import PartitionPlan
 from flyq.broker.services.dead_letters.replays import LetterSummary, needing_content
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.image import MetadataImage, TopicState
-from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled, fingerprint, original_or_copy
+from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, decode_settled, original_or_copy
 from flyq.model.errors import NotReady, OffsetOutOfRange
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB, MIB
-from flyq.model.messages.core import FetchPartition
+from flyq.model.messages.core import FetchPartition, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery
 from flyq.model.messages.offset import OffsetFetchRequest, OffsetFetchResponse
 from flyq.records.decoding import budget
-from flyq.records.decoding.slices import SLICE_BYTES, full_bytes, open_slices
+from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import check_batch, iter_headers
 from flyq.records.message import StoredRecord
+from flyq.records.reader import stored_records
 
 MAX_OTHER_LETTERS = 50_000
 """A replay looks for its records' other letters among this many of those that were not requested."""
@@ -72,23 +73,42 @@ class Scan:
             copy = (await self.load([letter])).get(letter.id)
             if (record := await self.content_of(letter, copy)) is not None:
                 timestamp = None if record is copy else record.timestamp
-                letter.content = fingerprint("", timestamp, record.key, record.value)
+                letter.content = hash((timestamp, record.key, record.value))
 
     async def _scan(self, partition: int, stored: Settled, index: int) -> None:
         offsets = await self._calls.offsets(self._topic.topic_id, partition)
         position, requested = max(offsets.start, stored.offset), self._requested.get(partition, set())
-        plan = self.plans[partition] = PartitionPlan(TopicPartition(self._topic.name, partition), stored, position, index)
-        # The whole bitmap is rewritten, so its letters are needed too.
-        needed_end = max(stored.offset + 8 * len(stored.bitmap), max(requested, default=-1) + 1)
-        while position < offsets.stop and (position < needed_end or self._others > 0):
+        plan = PartitionPlan(TopicPartition(self._topic.name, partition), stored, position, index)
+        self.plans[partition] = plan
+        bitmap_end = min(offsets.stop, stored.offset + 8 * len(stored.bitmap))
+        may_skip = await self._is_bitmap_valid(partition, stored, bitmap_end)
+        # The first letter that stays waiting gives the offset to commit.
+        has_front = False
+        while position < offsets.stop:
+            if may_skip or position >= bitmap_end:
+                needed = min((offset for offset in requested if offset >= position), default=offsets.stop)
+                wanted = stored.next_waiting(position) if self._others > 0 or not has_front else needed
+                if wanted >= offsets.stop:
+                    plan.skip(position, bitmap_end)
+                    return
+                plan.skip(position, wanted)
+                position = wanted
             summarize = partial(_summarize, partition, stored, requested, self._room, self._others)
             scanned, position = await self._read(self._topic, partition, range(position, offsets.stop), summarize)
             for offset, timestamp, letter in scanned:
-                plan.add(offset, timestamp)
+                has_front |= plan.add(offset, timestamp) and offset not in requested
                 if letter is not None:
                     self.letters.append(letter)
                     self._others -= not letter.selected
                     self._room -= 0 if letter.record is None else letter.size
+
+    async def _is_bitmap_valid(self, partition: int, stored: Settled, end: int) -> bool:
+        """After a data loss, newer letters have taken some of the bitmap's offsets, so all of those must be read."""
+        if not stored.bitmap:
+            return True
+        query = OffsetQuery(self._topic.topic_id, partition, stored.newest_ms + 1)
+        [newer] = (await self._calls(ListOffsetsRequest([query]), ListOffsetsResponse)).partitions
+        return not 0 <= newer.offset < end
 
     async def load(self, letters: Sequence[LetterSummary]) -> dict[str, StoredRecord]:
         """Return the letters' records by ID. Those that compaction has removed since the scan are left out."""
@@ -107,10 +127,11 @@ class Scan:
         if copy is None or not letter.by_broker:
             return copy
         source = self._image().topic(letter.source_topic or "")
-        partition, offset, found = letter.source_partition, letter.source_offset, []
-        if source is not None and partition is not None and offset is not None and partition < len(source.partitions):
-            if offset in await self._calls.offsets(source.topic_id, partition):
-                found = await self._read_at(source, partition, {offset}, KIB)
+        partition, offset = letter.source_partition, letter.source_offset
+        if source is None or partition is None or offset is None or partition >= len(source.partitions):
+            return original_or_copy(None, copy)
+        is_kept = offset in await self._calls.offsets(source.topic_id, partition)
+        found = await self._read_at(source, partition, {offset}, KIB) if is_kept else []
         return original_or_copy(found[0] if found else None, copy)
 
     async def _read_at(
@@ -157,8 +178,9 @@ def decode_records(data: Buffer, offsets: range, convert: Callable[[Iterable[Sto
             end = header.next_offset
             if header.record_count:
                 with open_slices(memoryview(data)[position : position + header.size], header) as slices:
-                    found = (record for record in slices.records() if record.offset in offsets)
-                    yield from map(_whole, found) if slices.size > SLICE_BYTES else found
+                    for part, columns, large in slices:
+                        found = [record for record in stored_records(part, columns) if record.offset in offsets]
+                        yield from found if large is None else map(_whole, found)
 
     with closing(records()) as found:
         return convert(found), end

@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from flyq.model.dead_letters import FailureHeaders, fingerprint
+from flyq.model.dead_letters import FailureHeaders
 from flyq.model.inputs.typed_names import id_text
 from flyq.model.messages.dead_letters import ReplayGroups
 from flyq.model.units import counted
@@ -50,24 +50,24 @@ class LetterSummary(Struct, gc=False):
     source_offset: int | None
     group: bytes | None
     by_broker: bool
-    content: bytes | None
+    content: int | None
     record: StoredRecord | None = None
 
     @classmethod
     def of(cls, partition: int, record: StoredRecord, selected: bool) -> LetterSummary:
         failure = FailureHeaders.of(record.headers)
-        fields = record.key, record.value, *(value for _, value in record.headers)
+        sizes = [len(value) for _, value in record.headers if value]
         return cls(
             partition,
             record.offset,
-            sum(len(field) for field in fields if field) + _RECORD_OVERHEAD,
+            sum(sizes) + len(record.key or b"") + len(record.value or b"") + _RECORD_OVERHEAD,
             selected,
             failure.source_topic,
             failure.source_partition,
             failure.source_offset,
             failure.group,
             failure.by_broker,
-            None if failure.by_broker else fingerprint("", failure.source_timestamp, record.key, record.value),
+            None if failure.by_broker else hash((failure.source_timestamp, record.key, record.value)),
         )
 
     @property
@@ -150,9 +150,9 @@ def undecided(replays: Iterable[Replay], destination: Destination, *, sees_all_g
 
 def other_groups(replays: Iterable[Replay], destination: Destination) -> Counter[bytes]:
     """Count for each group the records that it will fetch without having failed on them."""
-    counts: Counter[bytes] = Counter()
+    groups: list[bytes] = []
     for replay in replays:
         if not destination.addressed or destination.reaches(replay[0], replay[0].group):
             readers = destination.readers.get(destination.topic or replay[0].source_topic, ())
-            counts.update({*readers} - {*failed_groups(replay)})
-    return counts
+            groups += {*readers}.difference([letter.group for letter in replay])
+    return Counter(groups)

@@ -59,7 +59,7 @@ class Router:
         if topic is None:
             return "it does not name its source topic; name a topic to replay it to"
         if topic not in self._topics:
-            return f"there is no topic {topic!r:.300} that this user may write; create it, allow `write`, or name another"
+            return f"there is no topic {topic!r:.300} that this user may write; create it, or allow `write`"
         if destination.addressed and not destination.reaches(first, first.group):  # every handler would skip it
             return (
                 f"group {id_text(first.group or b''):.300} no longer reads {topic}, or you may not describe it; "

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from typing import NamedTuple
 
 from flyq.broker.services.context import ClusterContext
@@ -90,6 +91,9 @@ class Settler:
                 await self._discard(selected)
             else:
                 await self._replay(self._router, replays)
+        except asyncio.CancelledError:  # the client has disconnected
+            await self._transaction.abort()
+            raise
         except FlyqError as error:
             await self._transaction.abort()
             for name, value in error_fields(self._explained(error)).items():
@@ -114,8 +118,9 @@ class Settler:
         destination = Destination(request.to, {it.name for it in topics}, request.groups)
         if request.dry_run or request.groups != "all" or not all(letter.selected for letter in letters):
             names = {topic.topic_id: topic.name for topic in topics}
-            readers, self._kafka_groups = await find_audience(self._requester.calls, names)
-            destination = destination._replace(readers=readers)
+            with suppress(FlyqError) if request.groups == "all" else nullcontext():  # that choice needs no check
+                readers, self._kafka_groups = await find_audience(self._requester.calls, names)
+                destination = destination._replace(readers=readers)
         router.destination = destination
         replays = await asyncio.to_thread(plan_replays, letters, destination)
         result.undecided = undecided(replays, destination, sees_all_groups=self._requester.sees_all_groups)

@@ -6,6 +6,7 @@ stored offsets that it replaces, so two requests cannot settle the same letter o
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,19 +19,18 @@ from flyq.broker.services.dead_letters.calls import TIMEOUT_MS, Calls
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, transactional_id_of
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
-from flyq.model.limits import MIB
 from flyq.model.messages import core as m
 from flyq.model.messages import transaction as t
 from flyq.model.messages.dead_letters import ReplayedRecords
 from flyq.model.messages.offset import OffsetCommitPartition, OffsetCommitRequest
-from flyq.records.builder import BatchBuilder, mark_transactional, record_size
+from flyq.records.builder import BatchBuilder, mark_transactional
 from flyq.records.formats.compression import codec_number
 from flyq.records.header import stamp_producer
 from flyq.records.message import Headers
 
 TRANSACTION_TIMEOUT_MS = 30_000
 """If the broker dies, its open transaction delays the destination's readers this long, or until the next request."""
-_BATCH_BYTES = MIB
+_ABORT_SECONDS = 2.0
 
 
 class Send(NamedTuple):
@@ -56,21 +56,21 @@ class Batch(NamedTuple):
 
 def build_batches(sends: Iterable[Send]) -> list[list[Batch]]:
     """Return each partition's batches in order. It can take long, so call it in a thread."""
-    runs: dict[PartitionId, list[tuple[list[Send], BatchBuilder]]] = defaultdict(list)
+    by_partition: dict[tuple[str, int], list[Send]] = defaultdict(list)
     for send in sends:
-        found, limit = runs[send.target], min(send.topic.max_message_bytes, _BATCH_BYTES)
-        if not found or found[-1][1].size + record_size(send.key, send.value, send.headers) > limit:
-            found.append(([], BatchBuilder()))
-        members, builder = found[-1]
-        members.append(send)
+        by_partition[send.topic.name, send.partition].append(send)
+    return list(map(_batches, by_partition.values()))
+
+
+def _batches(sends: list[Send]) -> list[Batch]:
+    builder, limit = BatchBuilder(), sends[0].topic.max_message_bytes
+    for send in sends:
         builder.append(send.key, send.value, send.headers, send.timestamp)
-    return [[_build(*run) for run in found] for found in runs.values()]
-
-
-def _build(sends: list[Send], builder: BatchBuilder) -> Batch:
-    # The original may have fitted into its topic only because it was compressed.
-    codec = "zstd" if builder.size > sends[0].topic.max_message_bytes else "none"
-    return Batch(sends, builder.build(codec_number(codec)))
+    if builder.size <= limit:
+        return [Batch(sends, builder.build())]
+    if len(sends) == 1:  # the original may have fitted into its topic only because it was compressed
+        return [Batch(sends, builder.build(codec_number("zstd")))]
+    return _batches(sends[: len(sends) // 2]) + _batches(sends[len(sends) // 2 :])
 
 
 class Transaction:
@@ -126,8 +126,9 @@ class Transaction:
     async def abort(self) -> None:
         """Abort the open transaction, if any. If that fails, its timeout or the next request does."""
         if self._is_open:
-            with suppress(FlyqError):
-                await self._end(False, [])
+            with suppress(FlyqError, TimeoutError):
+                async with asyncio.timeout(_ABORT_SECONDS):
+                    await self._end(False, [])
 
     async def _end(self, commit: bool, offsets: list[OffsetCommitRequest]) -> int:
         assert self._producer is not None

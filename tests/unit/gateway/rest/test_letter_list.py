@@ -9,5 +9,5 @@ def test_the_groups_with_the_most_letters_are_listed() -> None:
     blank = ListedLetter(**dict.fromkeys(ListedLetter._fields))._replace(timestamp=1, partition=0)
     groups = [*"abcdefghijk", "z", "z"]
     letters = [blank._replace(offset=offset, group=group) for offset, group in enumerate(groups)]
-    [errors] = summarize(letters, None, None, 1, 2)["errors"]
+    [errors] = summarize(letters, 2)["errors"]
     assert (errors["groups"], errors["groups_left_out"]) == ([*"abcdefghi", "z"], 2)

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from flyq.dead_letters.plan import PartitionPlan
+from flyq.broker.services.dead_letters.plan import PartitionPlan
 from flyq.model.dead_letters import Settled, decode_settled
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
@@ -17,8 +17,8 @@ def scanned(stored, log):
 
 
 def settle(plan, offsets):
-    commit = plan.settle(offsets)
-    return decode_settled(commit.offset, commit.metadata.encode())
+    state = plan.settle(offsets)
+    return decode_settled(state.offset, state.metadata())
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -38,6 +38,25 @@ def test_only_the_selected_letters_are_settled(seed):
         assert stored.count_waiting(start, end, 0) == sum(stored.count_waiting(n, n + 1, 0) for n in range(start, end))
         ends = [n + 1 for n in range(end) if stored.is_waiting(n, 0)]
         assert stored.waiting_end(end, 0) == max(ends, default=min(end, stored.offset))
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_skipped_offsets_keep_their_state(seed):
+    random, stored, done = Random(seed), Settled(), set()
+    for _ in range(12):
+        plan, position, selected = PartitionPlan(TopicPartition("t", 0), stored, stored.offset), stored.offset, []
+        while position < 300:
+            end = min(300, position + random.randint(1, 40))
+            if random.random() < 0.5:
+                plan.skip(position, end)
+            else:
+                selected += [offset for offset in range(position, end) if plan.add(offset, 5) and random.random() < 0.4]
+            position = end
+        stored = settle(plan, selected)
+        done.update(selected)
+        assert {offset for offset in range(310) if not stored.is_waiting(offset, 5)} == done
+        start = random.randrange(300)
+        assert stored.next_waiting(start) == min(set(range(start, 301)) - done)
 
 
 def test_letters_that_reuse_offsets_after_a_data_loss_are_waiting():
