@@ -97,7 +97,7 @@ def _key_text(key: bytes) -> str:
 
 
 class Wanted(NamedTuple):
-    """The waiting letters whose error contains `text`, in any case."""
+    """The waiting letters whose error contains `text`."""
 
     settled: Settled
     text: str = ""
@@ -105,7 +105,7 @@ class Wanted(NamedTuple):
     def matches(self, record: StoredRecord) -> bool:
         if not self.settled.is_waiting(record.offset, record.timestamp):
             return False
-        return not self.text or self.text.casefold() in (FailureHeaders.of(record.headers).error or "").casefold()
+        return not self.text or self.text in (FailureHeaders.of(record.headers).error or "")
 
 
 def newest_waiting(

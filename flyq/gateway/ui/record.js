@@ -151,7 +151,7 @@ export const recordSummary = (record) => [
 ];
 
 /** Fetch a whole record. */
-async function loadRecord(topic, partition, offset, isolation) {
+export async function loadRecord(topic, partition, offset, isolation) {
   const query = new URLSearchParams({
     partition,
     from: offset,

@@ -209,7 +209,7 @@ async def test_pages_reach_every_letter_and_errors_can_be_searched(broker, clien
         return sorted(found)
 
     assert await listed("limit=100") == sorted(await waiting_ids(client, "dead"))
-    assert await listed("error=card+DECL") == sorted(f"{n % 2}:{n // 2}" for n in range(20))
+    assert await listed("error=Card+decl") == sorted(f"{n % 2}:{n // 2}" for n in range(20))
     assert len(await listed("error_type=Fail&message=no+customer+%23")) == 240
     if scanned > 260:
         [failure] = (await http(broker, "dead-letters/dead"))[1]["failures"]

@@ -1,11 +1,16 @@
-// The waiting letters of one dead-letter topic, grouped by name and error.
+// The waiting letters of one dead-letter topic, grouped by name and error, with the actions on them.
 import { readable } from "../bytes.js";
 import { flyq } from "../command.js";
 import { button, h, pageUrl, quiet, setChildren } from "../dom.js";
 import { count, duration, plural } from "../format.js";
+import { LetterSelection } from "../letter_selection.js";
+import { get } from "../live.js";
 import { command, linkedRecord, recordPanel } from "../record.js";
 import { errorNotice, heldBackNotice, state } from "../status.js";
 import { Table } from "../table.js";
+import letterHistory from "./letter_history.js";
+
+const FILTERS = ["name", "error_type", "message", "error", "cursor"];
 
 const idOf = (row) => `${row.partition}:${row.offset}`;
 const typeLabel = (type) => type || "No error recorded";
@@ -33,20 +38,21 @@ function limitNotices(topic, { more, unavailable, held_back: heldBack, failures,
   return [
     unavailable.length > 0 && errorNotice(`${unread} could not be read: ${unavailable[0].reason}`),
     heldBackNotice(topic, heldBack),
-    more && quiet("Only the newest letters are counted. To search all of them, run ", listing),
+    more && quiet("Only the newest letters are counted. Continue with Older, or run ", listing),
     types > failures.length && quiet(`The ${failures.length} most frequent of ${count(types)} errors are shown.`),
   ];
 }
 
-/** Offer the command that replays the letters with this name and error type. Null selects any. */
-function replayAdvice(topic, name, type, rows) {
-  // A shell would cut the error type at a NUL, and so select another.
-  if (type === "" || type?.includes("\0") || !rows.length) return null;
+/** Offer the command that replays the letters of these filters, if it has such filters. Null selects any. */
+function replayAdvice(topic, { name, error_type: type, error, message, cursor }, rows) {
+  // A shell would cut a text at a NUL, and so select other letters.
+  if (type === "" || `${type}${error}`.includes("\0") || message !== null || cursor || !rows.length) return null;
   const options = {
-    "--all": name === null && type === null,
+    "--all": name === null && type === null && !error,
     "--name": name,
     "--unnamed": name === "",
     "--error-type": type,
+    "--error": error,
     "--only-failed-groups": rows.every((row) => row.group),
   };
   return [
@@ -55,19 +61,19 @@ function replayAdvice(topic, name, type, rows) {
   ];
 }
 
-export default function letters(page) {
-  const topic = page.path[1];
-  const [name, type] = [page.query.get("name"), page.query.get("error_type")];
+/** One row for each message of a failure. `message` is null if it is not needed to select the row's letters. */
+const errorRows = (failures) =>
+  failures.flatMap(({ name, error_type: type, messages }) =>
+    messages.map((row) => ({ ...row, name, error_type: type, message: messages.length > 1 ? row.message : null }))
+  );
+
+function errorTable(url, { name, error_type: type, error, message }) {
   const isSelected = (row) =>
-    (name !== null || type !== null) && (name ?? row.name) === row.name && (type ?? row.error_type) === row.error_type;
-  const url = pageUrl(["dead-letters", topic]);
-  page.head(topic, {
-    back: ["#/dead-letters", "Dead letters"],
-    actions: [h("a", { class: "button", href: pageUrl(["messages", topic]) }, "All records")],
-  });
-  const errors = new Table({
+    (name !== null || type !== null) && (name ?? row.name) === row.name &&
+    (type ?? row.error_type) === row.error_type && (message ?? row.message) === row.message;
+  return new Table({
     label: "Errors",
-    key: (row) => `${row.name}\n${row.error_type}`,
+    key: (row) => JSON.stringify([row.name, row.error_type, row.message]),
     empty: "No waiting letters were found.",
     columns: [
       {
@@ -77,7 +83,7 @@ export default function letters(page) {
         shownIf: hasNames,
         of: (row) => row.name,
         draw: (text) =>
-          h("a", { href: url + search({ name: text }), title: text, class: !text && "quiet" }, nameLabel(text)),
+          h("a", { href: url + search({ error, name: text }), title: text, class: !text && "quiet" }, nameLabel(text)),
       },
       {
         title: "Error",
@@ -85,7 +91,7 @@ export default function letters(page) {
         of: (row) => row.error_type,
         draw: (text, row) =>
           h("a", {
-            href: url + search({ name: row.name, error_type: text }),
+            href: url + search({ error, name: row.name, error_type: text, message: row.message }),
             "aria-current": isSelected(row) && "true",
           }, typeLabel(text)),
       },
@@ -107,13 +113,23 @@ export default function letters(page) {
       ageColumn("Oldest", "oldest_seconds", true),
     ],
   });
-  let opened = null;
-  const table = new Table({
+}
+
+/** `toggle(row)` opens or closes a letter, and `open(row)` returns the panel below it. */
+function letterTable(selection, toggle, open) {
+  return new Table({
     label: "Waiting letters",
     key: idOf,
     empty: "No such letters were found.",
-    open: (row) => opened?.id === idOf(row) && opened.node,
+    open,
     columns: [
+      {
+        title: "Select",
+        kind: "select",
+        shownIf: () => selection.isAllowed,
+        of: idOf,
+        draw: (id) => selection.checkbox(id),
+      },
       {
         title: "Name",
         kind: "label",
@@ -143,6 +159,70 @@ export default function letters(page) {
       },
     ],
   });
+}
+
+function searchForms(topic, filters) {
+  const form = (label, value, placeOf) => {
+    const text = h("input", { type: "search", class: "search", placeholder: label, "aria-label": label, value });
+    const submit = (event) => {
+      event.preventDefault();
+      location.hash = placeOf(text.value);
+    };
+    return h("form", { on: { submit } }, text);
+  };
+  return h(
+    "div",
+    { class: "tools searches" },
+    form("Error contains", filters.error, (error) => pageUrl(["dead-letters", topic], { error })),
+    form("Search all letters' values", null, (value) => pageUrl(["messages", topic], { value })),
+  );
+}
+
+function listHeading(url, { name, error_type: type, error, message, cursor }) {
+  const parts = [
+    name !== null && nameLabel(name),
+    type !== null && typeLabel(type),
+    message !== null && (message || "No message"),
+    error && `Error contains ${error}`,
+    cursor && "Older letters",
+  ].filter(Boolean);
+  return h("h2", {}, parts.length ? [`${parts.join(" · ")} · `, h("a", { href: url }, "Show all")] : "Waiting letters");
+}
+
+function waitingState({ waiting, is_ordinary_topic: isOrdinary }, partial, { error, cursor }) {
+  if (isOrdinary) return state("off", "Not a dead-letter topic");
+  const noun = `${cursor ? "older " : ""}${error ? "matching " : ""}letter`;
+  return state(waiting || partial ? "warn" : "ok", `${partial ? "At least " : ""}${plural(waiting, noun)} waiting`);
+}
+
+export default function letters(page) {
+  const topic = page.path[1];
+  const isHistory = page.query.get("view") === "history";
+  const link = (label, href, isCurrent) => h("a", { href, "aria-current": isCurrent && "page" }, label);
+  page.head(topic, {
+    back: ["#/dead-letters", "Dead letters"],
+    actions: [h("a", { class: "button", href: pageUrl(["messages", topic]) }, "All records")],
+  });
+  page.node.append(h(
+    "nav",
+    { class: "views", "aria-label": "Views" },
+    link("Waiting", pageUrl(["dead-letters", topic]), !isHistory),
+    link("History", pageUrl(["dead-letters", topic], { view: "history" }), isHistory),
+  ));
+  (isHistory ? letterHistory : waitingLetters)(page, topic);
+}
+
+function waitingLetters(page, topic) {
+  const filters = Object.fromEntries(FILTERS.map((name) => [name, page.query.get(name)]));
+  const url = pageUrl(["dead-letters", topic]);
+  const path = `/v1/dead-letters/${encodeURIComponent(topic)}${search({ ...filters, ids: 1 })}`;
+  let [opened, latest] = [null, null];
+  const selection = new LetterSelection(page, topic, {
+    onChange: () => latest && show(latest),
+    onSettled: () => page.run(async () => show(await get(path))),
+  });
+  const errors = errorTable(url, filters);
+  const table = letterTable(selection, toggle, (row) => opened?.id === idOf(row) && opened.node);
 
   function open(id, row = null) {
     const panel = recordPanel(page, topic, id, close);
@@ -177,55 +257,38 @@ export default function letters(page) {
     place();
   }
 
-  const [limits, replay, shown] = [h("div"), h("div", { class: "replay" }), h("p", { class: "quiet" })];
-  const selection = [name !== null && [nameLabel(name), " · "], type !== null && [typeLabel(type), " · "]];
-  const heading = h(
-    "h2",
-    {},
-    selection.some(Boolean) ? [selection, h("a", { href: url }, "Show all")] : "Waiting letters",
-  );
-  const text = h("input", {
-    type: "search",
-    class: "search",
-    placeholder: "Search all letters' values  ( / )",
-    "aria-label": "Search all letters' values",
-  });
-  const submit = (event) => {
-    event.preventDefault();
-    location.hash = pageUrl(["messages", topic], { value: text.value });
-  };
-  const searchForm = h("form", { class: "tools", on: { submit } }, text);
+  function show(response) {
+    const { waiting, more, unavailable, matching, cursor, letters: rows } = latest = response;
+    const partial = more || unavailable.length > 0 || "held_back" in response;
+    setChildren(page.sub, waitingState(response, partial, filters));
+    setChildren(limits, limitNotices(topic, response));
+    for (const each of [errors, table]) each.setPartial(partial);
+    errors.set(errorRows(response.failures));
+    list.hidden = !waiting;
+    setChildren(replay, replayAdvice(topic, filters, rows));
+    // New letters must not displace the one that is being read.
+    if (opened) opened.row ??= rows.find((row) => idOf(row) === opened.id);
+    const displaced = opened?.row && response.ids.includes(opened.id) && !rows.some((row) => idOf(row) === opened.id);
+    table.set(displaced ? [...rows, opened.row] : rows);
+    selection.set(rows, response.ids);
+    if (opened && !opened.isPlaced) place();
+    setChildren(
+      older,
+      cursor && h("a", { class: "button", href: url + search({ ...filters, cursor }) }, "Older"),
+      matching > rows.length && ` The newest ${rows.length} of ${count(matching)} are shown.`,
+    );
+  }
+
+  const [limits, replay, older] = [h("div"), h("div", { class: "replay" }), h("p", { class: "quiet older" })];
   const unlisted = h("div");
-  const list = h("div", { class: "letters", hidden: true }, heading, replay, table.node, shown);
+  const parts = [listHeading(url, filters), replay, selection.node, table.node];
+  const list = h("div", { class: "letters", hidden: true }, parts);
   if (linkedRecord(page)) open(linkedRecord(page));
   page.cleanups.push(() => {
     errors.close();
     table.close();
   });
-  page.node.append(searchForm, limits, unlisted, h("div", { class: "errors" }, errors.node), list);
-  page.follow({
-    [`/v1/dead-letters/${encodeURIComponent(topic)}${search({ name, error_type: type })}`]: (response) => {
-      const { waiting, more, unavailable, letters: rows } = response;
-      const partial = more || unavailable.length > 0 || "held_back" in response;
-      setChildren(
-        page.sub,
-        state(waiting || partial ? "warn" : "ok", `${partial ? "At least " : ""}${plural(waiting, "letter")} waiting`),
-      );
-      setChildren(limits, limitNotices(topic, response));
-      for (const each of [errors, table]) each.setPartial(partial);
-      errors.set(response.failures);
-      list.hidden = !waiting;
-      setChildren(replay, replayAdvice(topic, name, type, rows));
-      // New letters must not displace the one that is being read.
-      if (opened) opened.row ??= rows.find((row) => idOf(row) === opened.id);
-      const displaced = opened?.row && response.matching > rows.length &&
-        opened.row.timestamp <= rows.at(-1).timestamp && !rows.some((row) => idOf(row) === opened.id);
-      table.set(displaced ? [...rows, opened.row] : rows);
-      if (opened && !opened.isPlaced) place();
-      setChildren(
-        shown,
-        response.matching > rows.length && `The newest ${rows.length} of ${count(response.matching)} are shown.`,
-      );
-    },
-  }, 5);
+  const summary = h("div", { class: "errors" }, errors.node);
+  page.node.append(searchForms(topic, filters), limits, unlisted, summary, list, older);
+  page.follow({ [path]: show }, 5);
 }
