@@ -39,6 +39,7 @@ CASES = {
     "/v1/compaction": ["/v1/compaction"],
     "/v1/dead-letters": ["/v1/dead-letters"],
     "/v1/dead-letters/{name}": [f"/v1/dead-letters/{names.LONG_TOPIC}"],
+    "/v1/dead-letters/{name}/history": [f"/v1/dead-letters/{names.LONG_TOPIC}/history"],
     "/v1/groups": ["/v1/groups", "/v1/groups?lag=1"],
     "/v1/groups/{group}": [f"/v1/groups/{names.group_name(0)}", f"/v1/groups/{names.QUEUE}"],
     "/v1/groups/{group}/departures": [f"/v1/groups/{names.group_name(0)}/departures"],

@@ -25,6 +25,7 @@ from flyq.model.messages import transaction as t
 from flyq.model.messages.broker import DescribeBrokerRequest
 from flyq.model.messages.clients import ClientProblemsRequest, ListClientsRequest
 from flyq.model.messages.compaction import DescribeCompactionRequest
+from flyq.model.messages.dead_letters import DeadLetterHistoryRequest
 from flyq.model.messages.departures import MAX_GROUPS, DescribeDeparturesRequest
 from flyq.model.messages.history import DescribeHistoryRequest
 from flyq.model.messages.log_level import DescribeLogLevelRequest
@@ -37,6 +38,7 @@ from flyq.net.client import ClientConnection
 
 WRITES = frozenset(
     {
+        "settle_dead_letters",
         "abort_transaction", "acknowledge_loss", "alter_acls", "alter_broker", "alter_configs", "alter_group",
         "alter_log_level", "alter_managed", "alter_quota", "alter_reassignments", "alter_standby", "alter_tokens",
         "alter_topics", "alter_users", "alter_voters", "create_topics", "delete_groups", "delete_offsets",
@@ -75,6 +77,7 @@ def _lookup(subjects: Subjects) -> lk.LookupRequest:
 CASES: dict[str, Callable[[Subjects], m.Message]] = {
     "api_versions": lambda _: m.ApiVersionsRequest(forward=False),
     "check_access": lambda _: s.CheckAccessRequest(f"User:{OPERATOR}", Operation.READ, ResourceKind.TOPIC, LONG_TOPIC),
+    "dead_letter_history": lambda _: DeadLetterHistoryRequest(LONG_TOPIC),
     "describe_acls": lambda _: s.DescribeAclsRequest(extended=True),
     "describe_broker": lambda _: DescribeBrokerRequest(metrics=True),
     "describe_cluster": lambda _: c.DescribeClusterRequest(),

@@ -241,6 +241,8 @@ _PATHS = (
     "/v1/history?last=60",
     "/v1/dead-letters",
     "/v1/dead-letters/t?limit=5&error_type=E",
+    "/v1/dead-letters/t?error=a&message=b&cursor=0:5,1:2&ids=1",
+    "/v1/dead-letters/t/history?limit=5&before=3",
     "/v1/activity?last=60&limit=5",
     "/v1/groups?lag=1&after=%ff",
     "/v1/groups/g%00%ff",

@@ -20,9 +20,8 @@ from tests.support.security.broker import Secure
 pytestmark = pytest.mark.privileged
 
 LARGE_ID = 2**62 + 1
-BUTTONS = (
-    "[...document.querySelectorAll('.selection button')].filter((it) => it.offsetParent).map((it) => it.innerText)"
-)
+BUTTONS = "[...document.querySelectorAll('.selection:not([hidden]) button:not([hidden])')].map((it) => it.innerText)"
+HAS_PERMISSIONS = "performance.getEntriesByType('resource').some((it) => it.name.includes('transactional_id'))"
 
 
 def avro(schema_id, price):
@@ -108,7 +107,7 @@ async def test_fixing_some_letters_and_discarding_the_rest(tmp_path):
         assert await browser.evaluate("document.querySelectorAll('main img, main script').length") == 0
         await check_layout(browser, tmp_path / "history")
         await visit(browser, f"{home}orders", "Not a dead-letter topic")
-        assert browser.page_errors == []
+        assert [error for error in browser.page_errors if "status of 400" not in error] == []  # the refused edit
 
 
 async def check_reach(browser):
@@ -183,6 +182,7 @@ async def check_discard_of_all(browser, client, schema_id):
     ]
 
 
+@pytest.mark.heavy
 async def test_buttons_follow_the_acls(tmp_path):
     need_browser()
     secure = Secure(tmp_path / "cluster")
@@ -203,9 +203,7 @@ async def test_buttons_follow_the_acls(tmp_path):
             await log_in(browser, "ann", "password of ann")
             await shows(browser, "Times are in", "body")
             await visit(browser, url, "2 letters waiting")
-            await browser.until(
-                "performance.getEntriesByType('resource').some((it) => /transactional_id/.test(it.name))"
-            )
+            await browser.until(HAS_PERMISSIONS)
             assert await browser.evaluate(BUTTONS) == []
 
             await allow("WRITE", "TRANSACTIONAL_ID", "flyq-dead-letters.dead")

@@ -42,7 +42,7 @@ class Calls:
 
     async def fetch(self, query: m.FetchPartition, *, backwards: bool = False, wait_ms: int = 0) -> Buffer:
         """Return committed batches."""
-        request = m.FetchRequest([query], wait_ms, backwards=backwards, formats=ALL_FORMATS)
+        request = m.FetchRequest([query], wait_ms, backwards=backwards, formats=ALL_FORMATS, monitoring=True)
         parts = (await self._retrying(request, bytes)).payload
         return parts[0] if len(parts) == 1 else b"".join(parts)
 

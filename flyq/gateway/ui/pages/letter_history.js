@@ -22,7 +22,7 @@ export default function letterHistory(page, topic) {
     key: (row) => `${row.time_ms} ${row.ids[0]}`,
     empty: "No replays or discards are recorded.",
     columns: [
-      { title: "Time", hideIfNarrow: true, of: (row) => formatTime(row.time_ms) },
+      { title: "Time", wraps: true, of: (row) => formatTime(row.time_ms) },
       { title: "User", wraps: true, of: (row) => row.user + (row.subject ? ` (${row.subject})` : "") },
       { title: "Action", wraps: true, of: (row) => ACTIONS[row.action] ?? row.action },
       {
