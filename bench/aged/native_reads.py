@@ -38,11 +38,11 @@ from flyq.net.client import ClientConnection
 
 WRITES = frozenset(
     {
-        "settle_dead_letters",
         "abort_transaction", "acknowledge_loss", "alter_acls", "alter_broker", "alter_configs", "alter_group",
         "alter_log_level", "alter_managed", "alter_quota", "alter_reassignments", "alter_standby", "alter_tokens",
         "alter_topics", "alter_users", "alter_voters", "create_topics", "delete_groups", "delete_offsets",
         "delete_records", "delete_topics", "elect_leaders", "end_transaction", "freeze_topic", "group_heartbeat",
+        "settle_dead_letters",
         "init_producer_id", "init_transactions", "offset_commit", "produce", "rebuild_indexes", "record_backup",
         "recover_partition", "remove_members", "reset_offsets", "restore_records", "restore_revocations",
         "restore_topic", "rotate_password", "run_compaction", "share_acknowledge", "share_fetch", "share_heartbeat",

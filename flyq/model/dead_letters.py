@@ -105,7 +105,7 @@ class FailureHeaders(NamedTuple):
     def of(cls, headers: Sequence[tuple[str, bytes | None]]) -> FailureHeaders:
         found = dict(headers)
         # A record that has failed in both ways has both kinds of headers. The later ones describe this failure.
-        origins = [name for name, _ in headers if name in ORIGIN_HEADERS] if ORIGIN_HEADERS[1] in found else ()
+        origins = [name for name, _ in headers if name in ORIGIN_HEADERS] if ORIGIN_HEADERS[1] in found else []
         by_broker = bool(origins) and origins[-1] == ORIGIN_HEADERS[1]
         names = _BROKER_HEADERS if by_broker else LETTER_HEADERS
         topic, partition, offset, timestamp, attempts, error, group, traceback = map(found.get, names)
