@@ -154,12 +154,12 @@ REGISTER_SCHEMA = _register(101, "register_schema", rg.RegisterSchemaRequest, rg
 ALTER_SCHEMAS = _register(102, "alter_schemas", rg.AlterSchemasRequest, rg.SchemasResponse)
 PAUSE_GROUP = _register(105, "pause_group", pa.PauseGroupRequest, pa.PauseGroupResponse)
 RESUME_GROUP = _register(106, "resume_group", pa.ResumeGroupRequest, pa.ResumeGroupResponse)
+SETTLE_DEAD_LETTERS = _register(110, "settle_dead_letters", dl.SettleDeadLettersRequest, dl.Settlement)
+DEAD_LETTER_HISTORY = _register(111, "dead_letter_history", dl.DeadLetterHistoryRequest, dl.DeadLetterHistoryResponse)
 CANCEL_JOB = _register(115, "cancel_job", sh.CancelJobRequest, sh.CancelJobResponse)
 DESCRIBE_CANCELLATIONS = _register(
     116, "describe_cancellations", sh.DescribeCancellationsRequest, sh.DescribeCancellationsResponse
 )
-SETTLE_DEAD_LETTERS = _register(110, "settle_dead_letters", dl.SettleDeadLettersRequest, dl.Settlement)
-DEAD_LETTER_HISTORY = _register(111, "dead_letter_history", dl.DeadLetterHistoryRequest, dl.DeadLetterHistoryResponse)
 
 
 def find_api(key: int, version: int) -> Api:

@@ -8,16 +8,15 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from flyq.client.admin.base import BaseAdmin
+from flyq.client.admin.executor import operator_action
 from flyq.client.arguments import checked_methods
 from flyq.model.dead_letters import letter_position
-from flyq.model.errors import InvalidRequest, UnknownApi, UsageError, error_from_code
-from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
+from flyq.model.errors import UsageError, error_from_code
 from flyq.model.messages import dead_letters as dl
 from flyq.protocol import apis
 
 _SETTLE_SECONDS = 300.0
 """A request first reads the waiting letters, of which there can be millions."""
-_OLD_BROKER = f"needs feature level {OPERATOR_ACTIONS_LEVEL}; upgrade every broker first"
 
 
 @checked_methods
@@ -96,10 +95,8 @@ class DeadLetterAdmin(BaseAdmin):
         while len(receipts) < limit:
             count = min(limit - len(receipts), dl.MAX_RECEIPTS_PER_REQUEST)
             request = dl.DeadLetterHistoryRequest(topic, count, before)
-            try:
+            with operator_action("the history of dead letters"):
                 page = await self._executor.read(apis.DEAD_LETTER_HISTORY, request)
-            except UnknownApi:
-                raise InvalidRequest(f"the history of dead letters {_OLD_BROKER}") from None
             receipts += page.receipts
             if (before := page.next_page) is None:
                 break
@@ -126,10 +123,8 @@ class DeadLetterAdmin(BaseAdmin):
         cluster, api = self._cluster, apis.SETTLE_DEAD_LETTERS
         connection = await cluster.retrying(cluster.any_connection)
         body = () if value is None else (value,)
-        try:
+        with operator_action("settling dead letters"):
             reply = await cluster.request(connection, api, request, api.response, timeout=_SETTLE_SECONDS, body=body)
-        except UnknownApi:
-            raise InvalidRequest(f"settling dead letters {_OLD_BROKER}") from None
         return reply[0]
 
 

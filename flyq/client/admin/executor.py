@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import TypeVar
 
 from flyq.client.cluster.cluster import Cluster
@@ -30,6 +30,16 @@ _IDLE_SECONDS = 1.0
 """How long the controller may send nothing before the client checks that it is still responsive."""
 _BROKER_TIMEOUT_SECONDS = 3.0
 """The timeout for connecting to or querying a specific broker. It is short because that broker may be down."""
+
+
+@contextlib.contextmanager
+def operator_action(action: str) -> Iterator[None]:
+    """Explain the error of a broker that is too old to know an operation."""
+    try:
+        yield
+    except UnknownApi:
+        message = f"{action} needs feature level {OPERATOR_ACTIONS_LEVEL}; upgrade every broker first"
+        raise InvalidRequest(message) from None
 
 
 class RequestExecutor:
@@ -77,12 +87,8 @@ class RequestExecutor:
 
     async def write_operator_action(self, api: Api[Q, R], request: Q, timeout_ms: int) -> R:
         """Like `write`, for an operation of feature level 14, which a broker of 0.12.0 does not know."""
-        try:
+        with operator_action(api.name.replace("_", " ")):
             return await self.write(api, request, timeout_ms)
-        except UnknownApi:
-            raise InvalidRequest(
-                f"{api.name.replace('_', ' ')} needs feature level {OPERATOR_ACTIONS_LEVEL}; upgrade every broker first"
-            ) from None
 
     async def _wait_until_hung(self, connection: Connection) -> None:
         """Return once a metadata request to the broker times out and another broker has become the controller."""

@@ -150,7 +150,7 @@ def test_a_damaged_request_is_a_typed_error(kind: int, at: int, value: int) -> N
         [VERSION + 1, 6, 1, "p", "", "", 0, 0, 0, b""],
         [VERSION, 999, 1, "p", "", "", 0, 0, 0, b""],
         [VERSION, 6, 9, "p", "", "", 0, 0, 0, b""],
-        [VERSION, 6, 1, "p", "", "", 0, 0, 2, encode_message(m.ProduceRequest([]))],
+        [VERSION, 6, 1, "p", "", "", 0, 0, 4, encode_message(m.ProduceRequest([]))],
         [VERSION, 6, 1, "p" * 600, "", "", 0, 0, 0, encode_message(m.ProduceRequest([]))],
         [VERSION, 6, 1, "p", "", "", -1, 0, 0, encode_message(m.ProduceRequest([]))],
         [VERSION, 6, 1, "p", "", "", 0, 0, 0, "text"],

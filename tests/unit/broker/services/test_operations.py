@@ -16,7 +16,7 @@ from flyq.security.authz.permissions import FILTERED_BY_HANDLER, Permission
 from tests.support.brokers.admin_brokers import make_pipeline
 
 READS = {"metadata", "fetch", "lookup", "offset_fetch", "find_coordinator", "verify_indexes", "check_access"}
-READS |= {"verify_remote_log"}
+READS |= {"verify_remote_log", "dead_letter_history"}
 CLIENT_TRAFFIC = {"produce", "init_producer_id", "group_heartbeat", "offset_commit"}
 READS |= {"kafka_offset_fetch", "kafka_describe_producers", "find_transaction_coordinator"}
 READS |= {"export_records", "alter_replica_log_dirs"}  # with one log directory, the latter only checks its request
