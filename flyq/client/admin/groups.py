@@ -246,6 +246,7 @@ class GroupAdmin(TopicAdmin):
             UnknownGroup: No worker has joined the group.
             WrongGroupType: The group is not a queue.
             InvalidRequest: No worker has fetched from the partition, or a broker is too old.
+            UsageError: The offset is negative, or the reason is too long.
         """
         if offset < 0:
             raise UsageError(f"an offset cannot be negative, as {offset} is")

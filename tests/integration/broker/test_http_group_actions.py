@@ -9,12 +9,23 @@ import pytest
 from yarl import URL
 
 import flyq
-from tests.integration.broker import test_share_groups
+from tests.support.kafka.listener import kafka_broker
 
 pytestmark = pytest.mark.slow
-broker, client = test_share_groups.broker, test_share_groups.client
 GROUP, PATH = b"a/b \xff", "a%2Fb%20%FF"
 TP = flyq.TopicPartition("t", 0)
+
+
+@pytest.fixture
+async def broker(tmp_path):
+    async with kafka_broker(tmp_path / "data") as broker:
+        yield broker
+
+
+@pytest.fixture
+async def client(broker):
+    async with flyq.connect(broker.address) as client:
+        yield client
 
 
 @pytest.fixture

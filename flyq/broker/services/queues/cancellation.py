@@ -13,7 +13,7 @@ from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.queues.driver import ShareDriver
 from flyq.broker.services.queues.requests import share_group
 from flyq.groups.share.inputs import JobRecord, ShareKey
-from flyq.metadata.controller.levels import require_level
+from flyq.metadata.controller.group_type import check_cancellation_level
 from flyq.model.errors import (
     FlyqError,
     InvalidRecordState,
@@ -22,7 +22,6 @@ from flyq.model.errors import (
     UnknownGroup,
     error_from_code,
 )
-from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.messages import share as sh
 from flyq.model.messages.core import FetchRequest, FetchResponse
@@ -50,7 +49,7 @@ class JobCanceller:
     async def cancel(self, request: ServiceRequest[sh.CancelJobRequest]) -> Reply[sh.CancelJobResponse]:
         """Raises `InvalidRequest`, `UnknownGroup` or `WrongGroupType`. Other errors are in the reply."""
         message, image = request.message, self._context.image()
-        require_level(image, OPERATOR_ACTIONS_LEVEL, "cancelling a job")
+        check_cancellation_level(image)
         if share_group(image, message.group) is None:
             raise UnknownGroup(f"there is no queue {group_text(message.group):.300}: no worker has joined it")
         [job] = message.partitions
