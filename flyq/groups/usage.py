@@ -15,7 +15,7 @@ import msgspec
 from flyq.groups.dropped_topics import DEPLOY_MS, DroppedTopics, subscription_of
 from flyq.metadata.image.group_image import NO_GROUP, GroupState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
-from flyq.model.ids import REWOUND_MEMBER, START_MEMBER
+from flyq.model.ids import MOVED_MEMBER, REWOUND_MEMBER, START_MEMBER
 from flyq.model.reports.lag_rules import Usage
 
 SINGLE_USE_MS = 60_000
@@ -25,7 +25,7 @@ RESTART_MS = 45_000
 MAX_RETIRED = 10_000
 
 _CONSOLE_CLIENTS = frozenset({"flyq-cli", "console-consumer"})
-_NOT_CONSUMERS = frozenset({b"", START_MEMBER, REWOUND_MEMBER})
+_NOT_CONSUMERS = frozenset({b"", MOVED_MEMBER, START_MEMBER, REWOUND_MEMBER})
 _WORD = re.compile(rb"[0-9A-Za-z]+")
 _NUMBER = re.compile(rb"[0-9]+")
 _GENERATED_WORD = re.compile(rb"[0-9a-fA-F]{4,}|[0-9b-df-hj-np-tv-z]{5,}|.*[0-9][A-Za-z]+[0-9].*")

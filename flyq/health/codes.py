@@ -111,6 +111,7 @@ PLUGIN_FAILING = _add("plugin-failing", ERROR)  # a plugin or custom validator i
 LOOP_LAG = _add("event-loop-lag", WARNING)
 COORDINATOR = _add("coordinator", ERROR)
 GROUP_WAITING = _add("group-waiting", WARNING)  # clients wait until a group's members of the other protocol have left
+GROUP_PAUSED = _add("group-paused", INFO)
 CONSUMER_LAG = _add("consumer-lag", WARNING)
 RECORDS_EXPIRING = _add("records-expiring", INFO)
 RECORDS_MISSED = _add("records-missed", ERROR)

@@ -51,6 +51,7 @@ _APPLICATIONS = (
     settings.differences,
     settings.oauth_sections,
     groups.lag,
+    groups.pauses,
     queues.limits,
     queues.dead_letters,
     queues.retention,

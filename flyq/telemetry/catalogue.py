@@ -230,6 +230,9 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_consumer_group_catching_up", GAUGE,
                "1 for a new group or queue that is over five minutes behind, until it stops gaining; otherwise absent",
                ("group", "topic")),
+        Metric("flyq_consumer_group_paused", GAUGE,
+               "1 for a partition in which a group or queue is paused; otherwise absent",
+               ("group", "topic", "partition")),
         Metric("flyq_consumer_group_usage", GAUGE,
                "1 for how a group uses a topic (`running`, `manual`, `uncommitted`, `unsubscribed`, `used-once`, "
                "`replaced`); absent for a stopped group", ("group", "topic", "usage")),

@@ -139,7 +139,9 @@ class History:
         totals: dict[bytes, LagTotal] = defaultdict(LagTotal)
         trends: dict[bytes, list[int]] = {}
         # For the other groups, `lag_ms` decides.
-        with_status = {row.group for row in rows if row.usage is not Usage.STOPPED or row.hidden_wait_seconds}
+        with_status = {
+            row.group for row in rows if row.usage is not Usage.STOPPED or row.hidden_wait_seconds or row.is_paused
+        }
         async for row in Paced(rows):
             total = totals[row.group]
             total.add(row.records, row.age_seconds, committed=row.uncommitted is None)

@@ -14,6 +14,7 @@ from flyq.broker.monitoring.groups.dead_letters import DeadLetterMonitor
 from flyq.broker.monitoring.groups.lag import GroupLag
 from flyq.broker.monitoring.groups.metrics import GroupMetrics
 from flyq.broker.monitoring.groups.missed_records import MissedRecords
+from flyq.broker.monitoring.groups.pause_starts import PauseStarts
 from flyq.broker.monitoring.groups.usage import RetiredGroupsFile
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.partition_collectors import PartitionCollector
@@ -55,6 +56,7 @@ def start_monitoring(
     lag = GroupLag(context, retired_groups)
     group_metrics = GroupMetrics(context, lag, groups, by_topic=by_topic)
     dead_letters = DeadLetterMonitor(context, by_topic=by_topic)
+    lag.starts.on_pause = PauseStarts(context, lag.starts, control_plane.propose).store
     control_plane.add_listener(lag.starts.changed, ignores=TRANSACTION_RECORDS)
     control_plane.add_listener(lag.usage.changed, ignores=TRANSACTION_RECORDS)
     for prepare in (monitor.prepare, logs.prepare, lag.refresh, dead_letters.refresh):

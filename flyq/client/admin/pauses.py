@@ -51,7 +51,7 @@ class PauseAdmin(BaseAdmin):
             UnknownTopic: A topic does not exist.
             UnknownPartition: A partition does not exist.
             WrongGroupType: The group belongs to Kafka Streams or Kafka Connect.
-            InvalidRequest: The reason is empty, or a broker is too old.
+            InvalidRequest: The reason is empty, a broker is too old, or the group's position in a partition is unknown.
             MetadataConflict: Someone resumed or paused the group again during the wait.
             UsageError: `topics` is empty, or `duration_ms` is out of range.
         """

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import asdict
 
 from flyq.groups.active import REBALANCE_HEARTBEAT_MS
 from flyq.groups.share.lease import TAKEOVER_SECONDS
-from flyq.metadata.image.group_image import GroupState
+from flyq.metadata.image.group_image import NO_GROUP, GroupState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.paused_partitions import holders, is_key_paused
+from flyq.model.ids import TopicPartition
 from flyq.model.messages.group import GroupHeartbeatResponse
 from flyq.model.messages.pause import Pause, PauseInfo, PauseState
 from flyq.model.reports.pauses import pause_text
@@ -32,6 +35,17 @@ def pause_info(image: MetadataImage, group: GroupState, pause: Pause, wall_ms: i
 def pause_infos(image: MetadataImage, group: GroupState, wall_ms: int) -> list[PauseInfo]:
     """Return all of a group's pauses with their progress."""
     return [pause_info(image, group, pause, wall_ms) for pause in group.pauses]
+
+
+def without_offset(image: MetadataImage, group_id: bytes, keys: Iterable[PartitionKey]) -> list[TopicPartition]:
+    """Return the partitions in which the group has no offset, and is not about to commit one in a transaction."""
+    group = (image.groups.group(group_id) if image.groups is not None else None) or NO_GROUP
+    pending = image.transactions.pending_partitions(group_id)
+    return [
+        TopicPartition(topic.name, key[1])
+        for key in keys
+        if key not in group.offsets and key not in pending and (topic := image.topic_by_id(key[0])) is not None
+    ]
 
 
 def announce_pauses(group: GroupState, response: GroupHeartbeatResponse) -> None:

@@ -14,6 +14,7 @@ from flyq.model.messages.offset import GroupListing, WaitingClients
 from flyq.model.names import group_text
 from flyq.model.reports.group_lag import GROUP_LATE_SECONDS, is_lagging
 from flyq.model.reports.lag_rows import LagTotal, PartitionLag
+from flyq.model.reports.lag_rules import PAUSED
 from flyq.model.reports.limits import Priority, abbreviate, group_priority
 from flyq.model.units import short_seconds
 
@@ -93,8 +94,11 @@ def _late_group(group: bytes, age_seconds: float, observation: str, advice: str)
 def _late_partitions(facts: Facts) -> dict[bytes, list[_Late]]:
     committing = {listing.group for listing in facts.groups if listing.partitions}
     waits = {(it.group, it.topic, it.partition): it.wait_seconds for it in facts.group_partitions}
+    paused = {(it.group, it.topic, it.partition) for it in facts.group_partitions if it.notice == PAUSED}
     found: dict[bytes, list[_Late]] = {}
     for position in facts.lagging:
+        if (position.group, position.topic, position.partition) in paused:
+            continue
         if position.committed < 0 and position.group not in committing:
             continue  # see `unread_records.without_commit`
         if position.jobs is not None or position.seconds is None:
@@ -146,6 +150,15 @@ def coordinators(facts: Facts) -> Iterator[Finding]:
         )
     elif facts.groups:
         yield passed(codes.COORDINATOR, "groups", f"{len(facts.groups)} have a coordinator")
+
+
+def pauses(facts: Facts) -> Iterator[Finding]:
+    """Report the paused groups, as information. `unread_records` warns if retention approaches their backlog."""
+    for listing in facts.groups:
+        if listing.pause is not None:
+            observation = listing.pause_text + ("; it is still pausing" if listing.pause == "pausing" else "")
+            advice = "when that is resolved, run flyq admin groups resume"
+            yield Finding(codes.GROUP_PAUSED, group_subject(listing.group, is_queue=listing.share), observation, advice)
 
 
 def waiting_clients(facts: Facts) -> Iterator[Finding]:

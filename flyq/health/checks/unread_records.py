@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flyq.health import codes
-from flyq.health.codes import ERROR, INFO
+from flyq.health.codes import ERROR, INFO, WARNING
 from flyq.health.facts import Facts
 from flyq.health.finding import Finding, Subject, group_subject
 from flyq.model.messages.history import GroupPartitionReport
 from flyq.model.names import group_text
 from flyq.model.reports.group_lag import is_lagging
 from flyq.model.reports.group_reports import retention_fields
-from flyq.model.reports.lag_rules import is_election, partition_notices, stopped_notice
+from flyq.model.reports.lag_rules import PAUSED, is_election, partition_notices, stopped_notice
 from flyq.model.reports.limits import abbreviate
 from flyq.model.reports.retention_notice import group_notices
 
@@ -32,13 +32,18 @@ def _by_group(facts: Facts) -> dict[bytes, list[GroupPartitionReport]]:
 
 
 def retention(facts: Facts) -> Iterator[Finding]:
-    """Report the groups that retention has overtaken, or soon will. Only a recent loss is a problem."""
+    """Report the groups that retention has overtaken, or soon will.
+
+    A recent loss is a problem. So is a coming one in a paused partition, for which no lag is reported.
+    """
     for group, reports in _by_group(facts).items():
         for field, notice in group_notices(retention_fields(*reports)).items():
             affected = [report for report in reports if field in retention_fields(report)]
             names = abbreviate([f"{report.topic}-{report.partition}" for report in affected])
             severity = ERROR if field == "missed_records" and any(report.urgent for report in affected) else INFO
             code, advice = _FINDINGS[field]
+            if field == "retention_ratio" and any(report.notice == PAUSED for report in affected):
+                severity, advice = WARNING, f"resume the group, or {_RAISE}"
             yield Finding(code, group_subject(group), f"{names}: {notice}", advice, severity)
 
 

@@ -225,6 +225,14 @@ class EndPause(msgspec.Struct, frozen=True, tag="end-pause", forbid_unknown_fiel
     time_ms: TimeMs
 
 
+class StoreStarts(msgspec.Struct, frozen=True, tag="store-starts", forbid_unknown_fields=True):
+    """O12: store each (topic id, partition, offset) in which a running group has no offset. Needs feature level 14."""
+
+    group: GroupId
+    starts: Annotated[list[tuple[TopicId, PartitionNumber, Offset]], Meta(max_length=MAX_COMMIT_ENTRIES)]
+    time_ms: TimeMs
+
+
 class NameLateMembers(msgspec.Struct, frozen=True, tag="name-late-members", forbid_unknown_fields=True):
     """O12: replace `Pause.late`. Needs feature level 14."""
 
@@ -392,6 +400,7 @@ GroupCommand: TypeAlias = (
     | PauseGroup
     | ResumeGroup
     | EndPause
+    | StoreStarts
     | NameLateMembers
     | ExpireOffsets
     | SetClassicGroup

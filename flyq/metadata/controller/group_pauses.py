@@ -6,12 +6,19 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from flyq.metadata.commands.group_commands import EndPause, NameLateMembers, PauseGroup, ResetOffsets, ResumeGroup
+from flyq.metadata.commands.group_commands import (
+    EndPause,
+    NameLateMembers,
+    PauseGroup,
+    ResetOffsets,
+    ResumeGroup,
+    StoreStarts,
+)
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import PartitionDraft
 from flyq.metadata.controller.group_membership import groups_of
-from flyq.metadata.image.group_image import NO_GROUP, GroupState
+from flyq.metadata.image.group_image import NO_GROUP, GroupState, OffsetEntry
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.paused_partitions import holders, is_key_paused
 from flyq.model.errors import (
@@ -24,6 +31,7 @@ from flyq.model.errors import (
     WrongGroupType,
 )
 from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
+from flyq.model.ids import KAFKA_MEMBER, START_MEMBER, PartitionId
 from flyq.model.limits import MAX_GROUP_PAUSES
 from flyq.model.messages.pause import Pause, Scope
 from flyq.model.names import group_text
@@ -125,6 +133,18 @@ def end_pause(image: MetadataImage, index: int, command: EndPause) -> Decision:
 def without_pause(pauses: Iterable[Pause], index: int) -> tuple[Pause, ...]:
     """Return all pauses but the one with this index."""
     return tuple(pause for pause in pauses if pause.index != index)
+
+
+def store_starts(image: MetadataImage, index: int, command: StoreStarts) -> Decision:
+    """Store where the members began to read. They would otherwise apply `auto.offset.reset` again after a pause."""
+    draft, stored = _open(image, index, command.group)
+    group, pending = draft.group(command.group), image.transactions.pending_partitions(command.group)
+    member = KAFKA_MEMBER if group.had_kafka_members else START_MEMBER
+    for topic_id, partition, offset in command.starts if len(stored.members) and not stored.share else ():
+        key = topic_id, partition
+        if group.entry(key) is None and key not in pending and image.partition(PartitionId(*key)) is not None:
+            group.write(key, OffsetEntry(offset, -1, b"", command.time_ms, member, 0, index, draft.next_offset))
+    return draft.record(image), Reply()
 
 
 def name_late_members(image: MetadataImage, index: int, command: NameLateMembers) -> Decision:

@@ -19,11 +19,13 @@ def is_key_paused(image: MetadataImage, pauses: Sequence[Pause], key: PartitionK
 def holders(image: MetadataImage, group: GroupState, pause: Pause) -> list[bytes]:
     """Return the sorted ids of the members that may still consume a partition of the pause.
 
-    Workers own no partitions. If the assignments cannot be read, as in Kafka Streams, every member counts.
+    Workers own no partitions. If the assignments cannot be read, as in Kafka Streams, every member counts. It also
+    does while a classic group awaits assignments, which the coordinator may have accepted before it saw the pause.
     """
     if group.share:
         return []
-    if not group.has_only_consumers:
+    is_syncing = group.classic is not None and group.classic.phase == "syncing"
+    if not group.has_only_consumers or (is_syncing and group.unapplied_pauses):
         return sorted(group.members)
     return sorted(member_id for member_id, member in group.members.items() if _holds(image, member, pause))
 

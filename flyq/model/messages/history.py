@@ -140,7 +140,7 @@ class GroupPartitionReport(Message):
         urgent: That happened in the last hour, or the group has not run since.
         deleted_offsets: The offsets from the committed offset to the log start, unless this broker counted them.
         wait_seconds: How long the next record has waited, if that is too long and its timestamp does not show it.
-        notice: `unread`, `beyond-end` or `catching-up`. Each is only information.
+        notice: `unread`, `beyond-end`, `catching-up` or `paused`. Each is only information.
     """
 
     group: bytes

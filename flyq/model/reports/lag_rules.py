@@ -51,6 +51,8 @@ _NOTICES: Mapping[str, tuple[str, str]] = {
 
 UNREAD, BEYOND_END, CATCHING_UP = "unread", "beyond-end", "catching-up"
 """The values of `GroupPartitionReport.notice`. The last is also the status of a new group that would be late."""
+PAUSED = "paused"
+"""The notice and the status of a partition that an operator has paused."""
 _PARTITION_NOTICES = {
     UNREAD: (
         "does not read {}: records have arrived, but it has neither an owner nor an offset there",
@@ -58,7 +60,7 @@ _PARTITION_NOTICES = {
     ),
     BEYOND_END: (
         "has an offset beyond the end of {}, so it will skip or repeat records",
-        "stop its consumers, and run flyq admin groups reset-offsets",
+        "run flyq admin groups reset-offsets",
     ),
     CATCHING_UP: ("is new, and is catching up in {}", "no action is needed while its lag falls"),
 }

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
 from flyq.groups.members import KafkaHeartbeat
+from flyq.metadata.image.consumer_protocol import decode_assignment, decode_owned, encode_assignment
 from flyq.model import errors as e
 from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import Subscription, kafka_member_epoch
+from tests.support.groups.subscriptions import subscription
 
 if TYPE_CHECKING:
     from tests.sim.groups.kafka_world import KafkaWorld
@@ -97,7 +97,7 @@ class ClassicClient(KafkaClient):
         elif self.phase == "join":
             self.commit()
             self.owned = self.owned if self.cooperative else set()
-            protocols = ((b"p", msgspec.json.encode(sorted(self.owned))),)
+            protocols = ((b"p", subscription(["a"], self.by_name(self.owned))),)
             join = k.JoinGroupRequest(
                 self.group, self.member_id, b"consumer", protocols, 6_000, 20_000, self.instance, True, True
             )
@@ -105,6 +105,12 @@ class ClassicClient(KafkaClient):
         else:
             self.commit()
             self.send("heartbeat", k.ClassicHeartbeatRequest(*sender), self.on_heartbeat_response)
+
+    def by_name(self, keys: set[Key]) -> dict[str, list[int]]:
+        return {"a": sorted(number for _, number in keys)} if keys else {}
+
+    def by_key(self, partitions: dict[str, tuple[int, ...]]) -> set[Key]:
+        return {(self.world.keys("a")[0][0], number) for number in partitions.get("a", ())}
 
     def failed(self, response: Any) -> bool:
         if not isinstance(response, e.FlyqError):
@@ -122,11 +128,11 @@ class ClassicClient(KafkaClient):
             return
         self.member_id, self.generation, self.phase = response.member, response.generation.number, "sync"
         keys = self.world.keys("a")
-        claims = {member: msgspec.json.decode(data, type=set[Key]) for member, _, data in sorted(response.members)}
+        claims = {member: self.by_key(decode_owned(data)) for member, _, data in sorted(response.members)}
         self.assignments, self.assigned_keys = [], None
         for index, member in enumerate(claims):
             free = set(keys[index :: len(claims)]).difference(*(c for m, c in claims.items() if m != member))
-            self.assignments.append((member, msgspec.json.encode(sorted(free))))
+            self.assignments.append((member, encode_assignment(self.by_name(free))))
             # A leader that withheld partitions, or whose assignment is ignored, starts another round.
             complete = len(free) == len(keys[index :: len(claims)]) and self.assigned_keys != []
             self.assigned_keys = keys if complete and not response.skip_assignment else []
@@ -134,7 +140,7 @@ class ClassicClient(KafkaClient):
     def synced(self, response: Any) -> None:
         if not self.failed(response):
             self.phase, self.session_until = "stable", self.sent_at + 6
-            self.adopt(msgspec.json.decode(response.assignment or b"[]", type=set[Key]))
+            self.adopt(self.by_key(decode_assignment(response.assignment)))
 
     def on_heartbeat_response(self, response: Any) -> None:
         if not self.failed(response):

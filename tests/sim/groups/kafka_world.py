@@ -216,6 +216,8 @@ class KafkaWorld(World):
 
 
 class KafkaFaults(Faults):
+    classic_type = ClassicClient
+
     def begin(self) -> None:
         super().begin()
         self.weights |= {"kafka client starts": 3.0, "kafka client fails": 2.0, "consumer starts": 0.5}
@@ -239,7 +241,7 @@ class KafkaFaults(Faults):
             self._start_kip_848(MIXED, instance)
 
     def _start_classic(self, group: bytes, instance: bytes | None) -> None:
-        client = ClassicClient(self.world, group, instance)
+        client = self.classic_type(self.world, group, instance)
         client.cooperative = self.world.rng.random() < 0.5
         self.world.kafka_clients.append(client)
 

@@ -17,23 +17,33 @@ from unittest.mock import patch
 import msgspec
 
 from flyq.client.group.membership.member import GroupMember
+from flyq.groups import active
 from flyq.groups import coordinator as coordinator_module
 from flyq.groups.active import ActiveGroup
 from flyq.groups.classic import coordinator as classic
+from flyq.groups.classic import group as classic_group
 from flyq.groups.classic.group import ClassicGroup
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.members import ActiveKafkaMember, ActiveMember, MemberResponse
 from flyq.groups.offsets_log import Step
+from flyq.groups.pause_keeper import PauseKeeper
 from flyq.metadata.commands.group_commands import ExpireOffsets, SetClassicGroup, SetMember
 from flyq.metadata.controller import brokers as broker_commands
-from flyq.metadata.controller import controller, coordinators, group_membership, group_offsets, kafka_groups
+from flyq.metadata.controller import (
+    controller,
+    coordinators,
+    group_membership,
+    group_offsets,
+    group_pauses,
+    kafka_groups,
+)
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.image import replay
+from flyq.metadata.image import paused_partitions, replay
 from flyq.metadata.image.tombstones import Tombstones
 from flyq.metadata.snapshot import group_snapshot as snapshot
 from flyq.model.cbor import LazyArray
 from flyq.model.errors import OK_CODE
-from tests.sim.groups import logs
+from tests.sim.groups import logs, pausing_world
 from tests.sim.groups.broker import Broker
 from tests.sim.groups.run import STEPS, run_seed
 from tests.sim.mutant_runner import Detection, Patches, patched, run_mutants, search
@@ -504,13 +514,87 @@ def o11_an_empty_group_keeps_its_protocol() -> Patches:
     yield GroupCoordinator, "_must_wait", lambda self, request: self._stored(request.group).classic is not None
 
 
+# -- pauses and resets of running groups (O12, O13) -----------------------------------------------------------
+
+
+@mutant
+def o12_paused_partitions_stay_in_the_target() -> Patches:
+    """O12: native and KIP-848 members keep their partitions."""
+    yield active, "without_paused", lambda image, group, target: target
+
+
+@mutant
+def o12_delayed_commands_assign_paused_partitions() -> Patches:
+    """O12: the state machine trusts the coordinator."""
+    yield group_membership, "is_key_paused", lambda image, pauses, key: False
+
+
+@mutant
+def o12_classic_assignments_are_not_filtered() -> Patches:
+    """O12: classic members keep their partitions."""
+    yield classic_group, "without_partitions", lambda assignment, is_withheld: assignment
+
+
+@mutant
+def o12_one_rebalance_releases() -> Patches:
+    """O12: a cooperative member counts as released by the sync that takes its partition."""
+    yield paused_partitions, "decode_owned", lambda subscription: {}
+
+
+@mutant
+def o12_a_new_coordinator_forgets_to_rebalance() -> Patches:
+    """O12: only the coordinator that saw a change of the pauses rebalances for it."""
+    restore = classic.restore
+
+    def as_if_applied(state: Any, now: float) -> ClassicGroup:
+        group = restore(state, now)
+        group.applied_pauses = state.unapplied_pauses
+        return group
+
+    yield classic, "restore", as_if_applied
+
+
+@mutant
+def o12_deadlines_are_ignored() -> Patches:
+    """O12: the pause of a reset whose broker has died never ends."""
+    yield PauseKeeper, "tick", lambda self, moment: []
+
+
+@mutant
+def o13_release_is_not_awaited() -> Patches:
+    """O13: a reset follows its pause at once."""
+    yield group_pauses, "holders", lambda image, group, pause: []
+    yield pausing_world, "is_ready", lambda image, group, pause, wall_ms: True
+
+
+@mutant
+def o13_the_pause_may_have_ended() -> Patches:
+    """O13: a delayed reset applies after its pause."""
+    yield group_offsets, "check_released", lambda image, group, command: None
+    plan_reset = pausing_world.plan_reset
+
+    def without_expectations(*arguments: Any) -> Any:
+        command, before = plan_reset(*arguments)
+        offsets = [msgspec.structs.replace(reset, expected=None) for reset in command.offsets]
+        return msgspec.structs.replace(command, offsets=offsets), before
+
+    yield pausing_world, "plan_reset", without_expectations
+
+
+@mutant
+def o13_any_member_may_replace_a_reset() -> Patches:
+    """O13: a Kafka client's late commit undoes a reset."""
+    yield kafka_groups, "_undoes_reset", lambda image, group, member, key: False
+
+
 def applied(name: str) -> AbstractContextManager[None]:
     """Apply the named mutant within the block."""
     return patched(MUTANTS[name]())
 
 
 def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> Detection | None:
-    run = partial(run_seed, steps=steps, kafka=name.startswith(("o6", "o7", "o8", "o9", "o11")))
+    kafka, pauses = name.startswith(("o6", "o7", "o8", "o9", "o11")), name.startswith(("o12", "o13"))
+    run = partial(run_seed, steps=steps, kafka=kafka, pauses=pauses)
     return search(partial(applied, name), run, first, seeds)
 
 

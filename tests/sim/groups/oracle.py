@@ -137,7 +137,7 @@ class Oracle:
             elif isinstance(command, g.CommitKafkaOffsets):
                 self.world.counts["kafka commit"] += 1  # checked by KafkaOracle
             elif isinstance(command, g.ResetOffsets):
-                require(not len(old.members), "O4: a reset in a group with members")
+                require(bool(command.pause) or not len(old.members), "O4: a reset in a group with members")
                 if entry is not None:
                     self.delivered_end[register] = max(self.delivered_end.get(register, 0), entry.offset)
             elif isinstance(command, g.DeleteGroup):

@@ -26,6 +26,7 @@ QUICK_KAFKA = [
     "o8_null_means_nothing_owned",
     "o11_a_lost_race_is_fatal",
     "o11_an_empty_group_keeps_its_protocol",
+    "o13_release_is_not_awaited",
 ]
 
 
@@ -39,6 +40,12 @@ def test_no_invariant_is_violated(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 6))
 def test_no_invariant_is_violated_with_kafka_clients(seed: int) -> None:
     run_seed(seed, steps=2000, kafka=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + 6))
+def test_no_invariant_is_violated_with_pauses(seed: int) -> None:
+    run_seed(seed, steps=2000, pauses=True)
 
 
 @pytest.mark.slow

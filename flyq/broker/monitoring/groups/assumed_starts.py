@@ -2,11 +2,12 @@
 
 A consumer does not send its `auto.offset.reset`. Each in-sync replica therefore notes where its log ended at the
 assignment: later records are unread under either policy. The leader also sees which end of the log the new owner looks
-up. Nothing is stored, and consumers never read these offsets.
+up. Only a pause stores these offsets.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -61,10 +62,11 @@ class AssumedStart:
 
 
 class AssumedStarts:
-    """The `AssumedStart` of each group in this broker's replicas."""
+    """The `AssumedStart` of each group in this broker's replicas. `on_pause` is called when a group gets a pause."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
+        self.on_pause: Callable[[MetadataImage, bytes, GroupState], None] = lambda image, group_id, group: None
         self._starts: dict[PartitionKey, dict[bytes, AssumedStart]] = {}
 
     def get(self, group_id: bytes, key: PartitionKey) -> AssumedStart | None:
@@ -91,6 +93,8 @@ class AssumedStarts:
                     members = NO_MEMBERS if old is None else old.members
                     if group is not None and group.members is not members and not group.share:
                         self._assign(after, group_id, group, group.members.changed_keys(members))
+                    if group is not None and group.pauses and group.pauses[-1].index > before.index:
+                        self.on_pause(after, group_id, group)
 
     def _assign(self, image: MetadataImage, group_id: bytes, group: GroupState, member_ids: set[bytes]) -> None:
         now_ms = self._context.wall_ms()

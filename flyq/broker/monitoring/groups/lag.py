@@ -81,6 +81,7 @@ class _Position(Struct, gc=False):
     may_restart: bool = False
     assumed: AssumedStart | None = None
     is_gaining: bool = False
+    is_paused: bool = False
 
 
 GroupPartition: TypeAlias = tuple[bytes, str, int]
@@ -249,7 +250,9 @@ class GroupLag:
             if (entry := group.offsets.get(key)) is not None:
                 may_restart = usage is Usage.USED_ONCE and may_be_restarting(group, now_ms)
                 queue = queue_state(group.share, entry.share)
-                yield _Position(group_id, replica, entry.offset, queue, watched, usage, may_restart, is_gaining=gaining)
+                position = _Position(group_id, replica, entry.offset, queue, watched, usage, may_restart)
+                position.is_gaining, position.is_paused = gaining, is_key_paused(image, group.pauses, key)
+                yield position
             elif replica.topic.startswith(SCHEDULES_PREFIX) and group_id == replica.topic.encode():
                 end = replica.log_end_offset  # this group only elects a scheduler, and needs no record
                 yield _Position(
@@ -300,8 +303,14 @@ class GroupLag:
         row.is_gaining = position.is_gaining
         row.is_beyond_end = position.offset > partition.log_end_offset
         if position.queue is None:
-            return self._consumer_row(row, position)
-        return await self._queue_row(row, position, position.queue, end)
+            row = self._consumer_row(row, position)
+        else:
+            row = await self._queue_row(row, position, position.queue, end)
+        if row is not None and position.is_paused:
+            row.is_paused, row.wait_seconds = True, 0.0
+            if row.queue is not None:
+                row.queue.due_jobs = row.queue.jobs.running
+        return row
 
     async def _queue_row(self, row: Lag, position: _Position, state: ShareState, end: int) -> Lag:
         """Complete a queue's row, which so far describes its oldest unfinished job. `end` is the high watermark."""

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from flyq.model.messages.history import GroupPartitionReport, JobCounts
 from flyq.model.reports.group_lag import is_lagging
-from flyq.model.reports.lag_rules import BEYOND_END, CATCHING_UP, LATE, Usage, lag_status, record_wait
+from flyq.model.reports.lag_rules import BEYOND_END, CATCHING_UP, LATE, PAUSED, Usage, lag_status, record_wait
 from flyq.model.reports.retention_notice import NOTICE_RATIO
 
 
@@ -47,6 +47,8 @@ class Lag(Struct, gc=False, order=True):
     """Whether the group is new, is running, and has not stopped reducing its lag."""
     is_beyond_end: bool = False
     queue: QueueLag | None = None
+    is_paused: bool = False
+    """A paused partition is never late, so its `wait_seconds` is 0."""
 
     # The remaining fields are only for consumer groups.
     usage: Usage = Usage.STOPPED
@@ -59,6 +61,8 @@ class Lag(Struct, gc=False, order=True):
     @property
     def status(self) -> str:
         """A consumer group's `lag_status`."""
+        if self.is_paused:
+            return PAUSED
         if self.usage is Usage.STOPPED or self.may_restart:
             return lag_status(Usage.STOPPED, record_wait(self.age_seconds, self.stored_seconds))
         status = lag_status(self.usage, self.wait_seconds)
@@ -74,7 +78,7 @@ class Lag(Struct, gc=False, order=True):
     @property
     def hidden_wait_seconds(self) -> float:
         """The wait of the next record, if it is too long although its timestamp says otherwise, or else 0."""
-        if is_lagging(self.age_seconds or 0):
+        if self.is_paused or is_lagging(self.age_seconds or 0):
             return 0.0
         wait_seconds = self.stored_seconds if self.queue is None else self.wait_seconds or 0.0
         return wait_seconds if is_lagging(wait_seconds) else 0.0
@@ -98,6 +102,8 @@ class Lag(Struct, gc=False, order=True):
     def _notice(self) -> str:
         if self.is_beyond_end:
             return BEYOND_END
+        if self.is_paused:
+            return PAUSED
         if self.is_catching_up:
             return CATCHING_UP
         return ""

@@ -42,6 +42,7 @@ class GroupMetrics:
         """
         lag = Series("flyq_consumer_group_lag", self._by_topic)
         seconds = Series("flyq_consumer_group_lag_seconds", self._by_topic)
+        paused = Series("flyq_consumer_group_paused", self._by_topic)
         jobs = Series("flyq_queue_jobs", self._by_topic)
         due = Series("flyq_queue_due_jobs", self._by_topic)
         scheduled = Series("flyq_queue_scheduled_jobs", self._by_topic)
@@ -53,6 +54,8 @@ class GroupMetrics:
             lag.add(labels, row.records)
             if row.age_seconds is not None:
                 seconds.add(labels, row.age_seconds)
+            if row.is_paused:
+                paused.add(labels, 1)
             if row.queue is not None:
                 due.add(labels, row.queue.due_jobs)
                 scheduled.add(labels, row.queue.jobs.scheduled)
@@ -65,6 +68,7 @@ class GroupMetrics:
             if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                 yield None
         yield from (series.snapshot() for series in (lag, seconds, jobs, due, scheduled, at_limit, wait, retention))
+        yield paused.snapshot()
         yield single_snapshot("flyq_consumer_group_lag_left_out", self._lag.left_out)
         yield _left_out("lag_seconds", sum(row.age_seconds is None for row in self._lag.rows))
         yield from self._topic_metrics()

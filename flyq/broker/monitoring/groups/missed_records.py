@@ -122,6 +122,8 @@ def is_watched(group: GroupState, key: PartitionKey, now_ms: int, *, assigned: b
         return False
     if assigned or (entry := group.offsets.get(key)) is None:
         return assigned
+    if group.pauses:
+        return True
     return now_ms - (entry.time_ms if len(group.members) else group.last_active_ms) < ABANDONED_MS
 
 

@@ -9,13 +9,15 @@ from contextlib import suppress
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.coordination.groups import GroupDirectory
 from flyq.broker.services.proposer import Proposer
+from flyq.groups.assigned import owners_of
 from flyq.groups.pauses.resets import is_ready, paused_scope, plan_reset, timeout_error
-from flyq.groups.pauses.status import pause_info, pause_infos
+from flyq.groups.pauses.status import pause_info, pause_infos, without_offset
 from flyq.metadata.commands.group_commands import EndPause, PauseGroup, ResumeGroup
 from flyq.metadata.controller.controller import handle
 from flyq.metadata.controller.levels import require_level
 from flyq.metadata.image.group_image import NO_GROUP, GroupState
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.paused_partitions import is_key_paused
 from flyq.metadata.image.replay import replay_all
 from flyq.model.errors import (
     FlyqError,
@@ -26,6 +28,7 @@ from flyq.model.errors import (
     OffsetConflict,
 )
 from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
+from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import ResetOffsetsRequest, ResetOffsetsResponse
 from flyq.model.messages.pause import (
     PauseGroupRequest,
@@ -34,9 +37,12 @@ from flyq.model.messages.pause import (
     ResumeGroupRequest,
     ResumeGroupResponse,
 )
+from flyq.model.reports.limits import abbreviate
 from flyq.model.request import Peer, Reply, ServiceRequest
 
 POLL_SECONDS = 0.05
+STARTS_SECONDS = 3.0
+"""How long the leaders get to store a group's position in the partitions in which it has never committed."""
 FENCE_MS = 10_000
 """How long members get to release before a reset with `fence` removes them, unless its timeout is short."""
 COMMIT_SECONDS = 2.0
@@ -54,7 +60,7 @@ class PauseHandlers:
         self._proposer = Proposer(context)
 
     async def pause(self, request: ServiceRequest[PauseGroupRequest]) -> Reply[PauseGroupResponse]:
-        """Pause a group. Raises `UnknownGroup`, `UnknownTopic`, `UnknownPartition` or `WrongGroupType`."""
+        """Pause a group. Raises `UnknownGroup`, `UnknownTopic`, `WrongGroupType` or `InvalidRequest`."""
         message, now_ms, loop = request.message, self._context.wall_ms(), asyncio.get_running_loop()
         if not message.reason.strip():
             raise InvalidRequest("a pause needs a reason, which tells others when they can resume the group")
@@ -63,11 +69,35 @@ class PauseHandlers:
         image, result = await self._change(command, message, "pausing a group")
         if message.dry_run:
             return Reply(PauseGroupResponse(pause_infos(image, _group(image, message.group), now_ms)[-1]))
+        await self._require_offsets(request.peer, message.group, result["index"], image)
         deadline = loop.time() + message.wait_ms / 1000
         pause = await self._wait(request.peer, message.group, result["index"], deadline, lambda p: p.state == "paused")
         if pause is None:
             raise MetadataConflict("the pause has expired, or was resumed or replaced, before the members had released")
         return Reply(PauseGroupResponse(pause))
+
+    async def _require_offsets(self, peer: Peer, group_id: bytes, index: int, image: MetadataImage) -> None:
+        """Wait until the leaders have stored the starts that a new pause needs. End the pause if one is unknown."""
+        group = _group(image, group_id)
+        pauses = [pause for pause in group.pauses if pause.index == index]
+        keys = sorted(key for key in owners_of(image, group) if is_key_paused(image, pauses, key))
+
+        def missing() -> list[TopicPartition]:
+            return without_offset(self._context.image(), group_id, keys)
+
+        deadline = asyncio.get_running_loop().time() + STARTS_SECONDS
+        await self._wait(peer, group_id, index, deadline, lambda _: not missing())
+        if unknown := missing():
+            await self._end(group_id, index)
+            raise InvalidRequest(
+                f"the group has no committed offset in {abbreviate([str(tp) for tp in unknown])}, and its position is "
+                "unknown, so it could skip the records that arrive during a pause; first set the offset with "
+                "flyq admin groups reset-offsets GROUP TOPIC -p PARTITION, and --to-latest or --to-earliest"
+            )
+
+    async def _end(self, group_id: bytes, index: int) -> None:
+        if any(pause.index == index for pause in _group(self._context.image(), group_id).pauses):
+            await self._proposer.propose(EndPause(group_id, index, self._now()), DEADLINE_MARGIN_MS)
 
     async def resume(self, request: ServiceRequest[ResumeGroupRequest]) -> Reply[ResumeGroupResponse]:
         """Resume a group. Raises `UnknownGroup`, `UnknownTopic` or `UnknownPartition`."""
@@ -100,9 +130,8 @@ class PauseHandlers:
         try:
             return Reply(await self._reset_when_released(request, index, deadline))
         finally:
-            if any(pause.index == index for pause in _group(self._context.image(), message.group).pauses):
-                with suppress(FlyqError):  # its deadline ends the pause too
-                    await self._proposer.propose(EndPause(message.group, index, self._now()), DEADLINE_MARGIN_MS)
+            with suppress(FlyqError):  # its deadline ends the pause too
+                await self._end(message.group, index)
 
     async def _reset_when_released(
         self, request: ServiceRequest[ResetOffsetsRequest], index: int, deadline: float
