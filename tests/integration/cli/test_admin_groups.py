@@ -195,7 +195,8 @@ def test_members_and_their_lag(flyq: Flyq, spawn: Spawn, filled: str, group: str
 
     refused = flyq("admin", "groups", "delete", group, "-y")
     assert (refused.code, f"group {group} has 2 members" in refused.err) == (1, True)
-    refused = flyq("admin", "groups", "reset-offsets", group, "--to-earliest", "-y")
+    exported = flyq("admin", "groups", "export-offsets", group).out
+    refused = flyq("admin", "groups", "import-offsets", "-", "-y", stdin=exported)
     assert (refused.code, "the group has 2 members" in refused.err) == (1, True)
 
     member = next(m for m in found["members"] if m["instance"] == "i1")["member"]

@@ -1,8 +1,19 @@
 """Running groups of the Python clients are paused and rewound. `make kafka-compat ARGS=incident` adds Java's."""
 
+import asyncio
+from contextlib import asynccontextmanager
+
+import confluent_kafka
 import pytest
 
+import flyq
+from flyq.kafka.errors import Code
+from flyq.kafka.tables import groups as g
+from flyq.metadata.image.consumer_protocol import encode_assignment, encode_subscription
+from flyq.model.errors import GroupHasMembers, InvalidRequest, WrongGroupType
 from tests.kafka_compat.incident import PYTHON_CLIENTS, running_groups
+from tests.support.clusters.cluster import TIMEOUT
+from tests.support.kafka.listener import kafka_broker, raw_client
 
 
 @pytest.mark.slow
@@ -15,3 +26,113 @@ async def test_each_client_stops_and_continues_at_the_new_offset(tmp_path):
 async def test_the_coordinator_or_the_command_may_die_at_each_step(tmp_path):
     async with running_groups(tmp_path, PYTHON_CLIENTS, brokers=3, members=2) as incident:
         await incident.with_faults()
+
+
+@pytest.fixture
+async def client(tmp_path):
+    """A client, and the settings of a Kafka consumer, which starts at the end by default."""
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        await send(client, 3)
+        settings = {"bootstrap.servers": broker.kafka_address, "group.id": "g", "heartbeat.interval.ms": 100}
+        yield client, settings
+
+
+async def send(client, count):
+    async with client.producer() as producer:
+        await producer.send_many("t", [b"x"] * count)
+
+
+@asynccontextmanager
+async def consuming(settings, **options):
+    consumer = confluent_kafka.Consumer(settings | options)
+    consumer.subscribe(["t"])
+    try:
+        yield consumer
+    finally:
+        await asyncio.to_thread(consumer.close)
+
+
+async def next_record(consumer):
+    return await asyncio.to_thread(consumer.poll, TIMEOUT)
+
+
+@pytest.mark.slow
+async def test_a_group_at_latest_that_has_never_committed_skips_nothing(client):
+    client, settings = client
+    async with consuming(settings, **{"enable.partition.eof": True}) as consumer:
+        assert (await next_record(consumer)).error().code() == confluent_kafka.KafkaError._PARTITION_EOF
+        assert (await client.admin.pause_group("g", reason="a test")).state == "paused"
+        await send(client, 2)
+        await client.admin.resume_group("g")
+        record = await next_record(consumer)
+        assert (record.error(), record.offset()) == (None, 3)
+
+
+@pytest.mark.slow
+async def test_a_pause_is_refused_while_the_groups_position_is_unknown(client, monkeypatch):
+    client, settings = client
+    monkeypatch.setattr("flyq.broker.services.admin.pauses.STARTS_SECONDS", 0.1)
+    async with raw_client(settings["bootstrap.servers"]) as raw:
+        await join(raw, "range")  # it never looks up an offset, as if the leader had changed since
+        with pytest.raises(InvalidRequest, match=r"no committed offset in t-0.*reset-offsets"):
+            await client.admin.pause_group("g", reason="a test")
+    assert (await client.admin.describe_groups(["g"]))[b"g"].pauses == []
+
+
+async def join(raw, protocol):
+    protocols = [g.JoinProtocol(protocol, encode_subscription(["t"]))]
+    joined = await raw.call(g.JoinGroupRequest("g", 600_000, 600_000, "", None, "consumer", protocols), 3)
+    if not joined.error_code:
+        assignment = g.MemberAssignment(joined.member_id, encode_assignment({"t": [0]}))
+        await raw.call(g.SyncGroupRequest("g", joined.generation_id, joined.member_id, assignments=[assignment]))
+    return joined
+
+
+@pytest.mark.slow
+async def test_kafka_streams_waits_until_its_stopped_group_is_resumed(client):
+    client, settings = client
+    await client.admin.reset_group_offsets("g", {flyq.TopicPartition("t", 0): 1})
+    await client.admin.pause_group("g", reason="a test")
+    async with raw_client(settings["bootstrap.servers"]) as raw:
+        assert (await join(raw, "stream")).error_code == Code.COORDINATOR_LOAD_IN_PROGRESS
+        await client.admin.resume_group("g")
+        assert not (await join(raw, "stream")).error_code
+        with pytest.raises(WrongGroupType, match="Kafka Streams"):
+            await client.admin.reset_group_offsets("g", {flyq.TopicPartition("t", 0): 0}, dry_run=True)
+
+
+@pytest.mark.slow
+async def test_only_the_member_that_holds_up_a_rebalance_is_named_and_fenced(client, monkeypatch):
+    client, settings = client
+    monkeypatch.setattr("flyq.groups.pause_keeper.LATE_SECONDS", 0.0)
+    offsets = {flyq.TopicPartition("t", 0): 1}
+    await client.admin.reset_group_offsets("g", offsets)
+    async with raw_client(settings["bootstrap.servers"]) as raw:
+        hanging = (await join(raw, "range")).member_id
+        with pytest.raises(GroupHasMembers, match=hanging):
+            await client.admin.reset_group_offsets("g", offsets, timeout_ms=1500)
+        await client.admin.reset_group_offsets("g", offsets, fence=True, timeout_ms=6000)
+    assert [(it.member.decode(), it.reason) for it in await client.admin.group_departures("g")] == [
+        (hanging, "removed")
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+async def test_the_commit_of_a_record_from_before_the_reset_does_not_undo_it(client, protocol):
+    """Without callbacks, librdkafka releases its partitions while the application is still handling a record."""
+    client, settings = client
+    partition = flyq.TopicPartition("t", 0)
+    await client.admin.reset_group_offsets("g", {partition: 2})
+    await client.admin.alter_group("g", {"heartbeat.interval.ms": 100})
+    if protocol == "consumer":
+        del settings["heartbeat.interval.ms"]
+    async with consuming(settings, **{"enable.auto.commit": False, "group.protocol": protocol}) as consumer:
+        record = await next_record(consumer)
+        await client.admin.pause_group("g", reason="a test")
+        await client.admin.reset_group_offsets("g", {partition: 0})
+        with pytest.raises(confluent_kafka.KafkaException):
+            await asyncio.to_thread(consumer.commit, record, asynchronous=False)
+        await client.admin.resume_group("g")
+        assert (await next_record(consumer)).offset() == 0

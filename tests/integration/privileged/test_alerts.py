@@ -64,6 +64,8 @@ STARTED = "process_start_time_seconds"
 USED, MISSED = "flyq_consumer_group_retention_ratio", "flyq_consumer_group_missed_records"
 WAIT, AGE = 'flyq_consumer_group_wait_seconds{group="g",topic="t"}', f"flyq_consumer_group_lag_seconds{{{AT}}}"
 CATCHING_UP = 'flyq_consumer_group_catching_up{group="g",topic="t"}'
+PAUSED = f"flyq_consumer_group_paused{{{AT}}}"
+OTHER_PAUSED = PAUSED.replace('"0"', '"1"')
 SCHEDULERS = 'flyq_consumer_group_members{group="flyq-schedules-t"}'
 
 
@@ -166,6 +168,9 @@ CASES = [
     Case("FlyqGroupLate", 1, {AGE: (3600, 0), WAIT: (3600, 0), **usage("running")}, {CATCHING_UP: (1, 0)}),
     Case("FlyqGroupLate", 1, {AGE: (3600, 0), f"flyq_queue_wait_seconds{{{AT}}}": (3600, 0)}, {CATCHING_UP: (1, 0)}),
     Case("FlyqGroupStuck", 11, {BEHIND: (5, 1), COMMITTED: (7, 0)}, {COMMITTED: (7, 1)}),
+    Case("FlyqGroupLate", 1, {AGE: (3600, 0), OTHER_PAUSED: (1, 0)}, {PAUSED: (1, 0)}),
+    Case("FlyqGroupStuck", 11, {BEHIND: (5, 1), COMMITTED: (7, 0), OTHER_PAUSED: (1, 0)}, {PAUSED: (1, 0)}),
+    Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), MEMBERS: (0, 0), OTHER_PAUSED: (1, 0)}, {PAUSED: (1, 0)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), MEMBERS: (0, 0)}, {MEMBERS: (1, 0)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), DUE: (1, 0), MEMBERS: (0, 0)}, {DUE: (0, 0)}),
     Case(

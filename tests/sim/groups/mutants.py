@@ -542,19 +542,6 @@ def o12_one_rebalance_releases() -> Patches:
 
 
 @mutant
-def o12_a_new_coordinator_forgets_to_rebalance() -> Patches:
-    """O12: only the coordinator that saw a change of the pauses rebalances for it."""
-    restore = classic.restore
-
-    def as_if_applied(state: Any, now: float) -> ClassicGroup:
-        group = restore(state, now)
-        group.applied_pauses = state.unapplied_pauses
-        return group
-
-    yield classic, "restore", as_if_applied
-
-
-@mutant
 def o12_deadlines_are_ignored() -> Patches:
     """O12: the pause of a reset whose broker has died never ends."""
     yield PauseKeeper, "tick", lambda self, moment: []

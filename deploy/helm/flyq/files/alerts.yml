@@ -463,7 +463,10 @@ groups:
               flyq_queue_wait_seconds unless ignoring (partition) flyq_consumer_group_catching_up
             )
             or max by (cluster, group, topic) (
-              (flyq_consumer_group_wait_seconds or ignoring (partition) flyq_consumer_group_lag_seconds)
+              (
+                flyq_consumer_group_wait_seconds
+                or ignoring (partition) (flyq_consumer_group_lag_seconds unless flyq_consumer_group_paused)
+              )
               unless ignoring (partition) flyq_consumer_group_catching_up
             )
           ) > 300
@@ -483,7 +486,11 @@ groups:
             kafka_consumergroup_lag > kafka_consumergroup_lag offset 10m
             and kafka_consumergroup_current_offset == kafka_consumergroup_current_offset offset 10m
             and kafka_consumergroup_lag offset 5m > 0
+            unless on (cluster, consumergroup, topic, partition)
+            label_replace(last_over_time(flyq_consumer_group_paused[5m]), "consumergroup", "$1", "group", "(.*)")
           )
+          unless on (cluster, consumergroup, topic)
+          label_replace(last_over_time(flyq_consumer_group_paused{partition=""}[5m]), "consumergroup", "$1", "group", "(.*)")
           unless on (cluster, consumergroup, topic)
           label_replace(last_over_time(group_topic:flyq_harmless_lag:group[5m]), "consumergroup", "$1", "group", "(.*)")
         for: 1m
@@ -507,6 +514,7 @@ groups:
                 or flyq_consumer_group_lag{partition=""}
               )
               unless on (cluster, group, topic) group_topic:flyq_harmless_lag:group
+              unless on (cluster, group, topic, partition) flyq_consumer_group_paused
             )
           ) > 0
           and on (cluster, group) max by (cluster, group) (flyq_consumer_group_members) == 0

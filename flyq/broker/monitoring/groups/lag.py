@@ -37,6 +37,7 @@ from flyq.groups.usage import may_be_restarting
 from flyq.host.concurrency.pacing import Paced
 from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.paused_partitions import is_key_paused
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId

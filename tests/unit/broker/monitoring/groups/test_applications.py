@@ -22,6 +22,7 @@ from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.ids import START_MEMBER
 from flyq.model.messages.history import GroupTrend, JobCounts
 from flyq.model.messages.offset import GroupListing, ShareState
+from flyq.model.messages.pause import Pause
 from flyq.model.reports.lag_rows import LagTotal, PartitionLag
 from flyq.model.settings.topic_config import TopicConfig
 from flyq.records.builder import encode_batch, hole_batch
@@ -90,6 +91,10 @@ class Site:
             before, self._world.logs.image(), (GroupsChanged(0, ((self.group_id, self.group),), 0, 0, 1),)
         )
 
+    def pause(self, *numbers):
+        self.group = replace(self.group, pauses=(Pause(1, self.now, topics={"orders": numbers}),))
+        self._publish()
+
     async def wait(self, samples=1):
         for _ in range(samples):
             self.now += TREND_MS
@@ -111,6 +116,7 @@ class Site:
             consumer_groups=[it for it in trends if not it.jobs],
             group_partitions=await self.lag.reports(rows, set()),
         )
+        self.facts = facts
         found = [*lag_of(facts), *queues.limits(facts), *unread_records.information(facts)]
         is_late = any(it.severity == WARNING or DATED_AHEAD in it.seen for it in found)
         assert facts.reported_lags[b"g"].late == is_late
@@ -456,3 +462,28 @@ async def test_a_new_queue_whose_workers_have_stopped_is_not_catching_up(site, h
     site._publish()
     assert await site.severities() == [WARNING]
     assert site.metric("flyq_consumer_group_catching_up") == []
+
+
+@pytest.mark.parametrize("kind", ["member", "stopped", "queue"])
+async def test_a_paused_partition_is_not_late_but_does_not_hide_another(site, kind):
+    site.commit(kind, 0, 0)
+    site.pause(0)
+    site.produce(0)
+    await site.wait(LATE_SAMPLES)
+    assert await site.findings() == []
+    assert site.metric("flyq_consumer_group_paused") == [1]
+    assert not any(site.metric("flyq_queue_wait_seconds") + site.metric("flyq_consumer_group_wait_seconds"))
+    assert not any(site.metric("flyq_queue_due_jobs"))
+    site.produce(1)
+    await site.wait(LATE_SAMPLES)
+    assert await site.severities() == [WARNING]
+
+
+@pytest.mark.parametrize(("paused", "severity"), [(0, WARNING), (1, INFO)])
+async def test_retention_is_a_problem_for_a_paused_backlog(site, paused, severity):
+    site.commit("member", 0, 0)
+    site.pause(paused)
+    site.partitions[0].config = TopicConfig(retention_ms=HOUR)
+    site.produce(0, ahead_ms=-HOUR * 3 // 4)
+    await site.findings()
+    assert [it.severity for it in unread_records.retention(site.facts)] == [severity]
