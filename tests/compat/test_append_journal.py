@@ -9,20 +9,15 @@ import pytest
 from flyq.model.ids import TopicPartition
 from tests.compat.checks import assert_healthy
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, JOURNAL_RELEASES, PREVIOUS, TIMEOUT
+from tests.compat.versions import CURRENT, JOURNAL_RELEASES, TIMEOUT, on_releases
 from tests.support.brokers.journal_writes import PARTITIONS, write, write_until
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize(
-    ("release", "direction"),
-    [*((name, "upgrade") for name in JOURNAL_RELEASES), (PREVIOUS, "rollback")],
-    indirect=["release"],
-)
-async def test_a_journal_restores_its_records_in_the_other_version(release, tmp_path, direction):
-    writer, reader = (release, CURRENT) if direction == "upgrade" else (CURRENT, release)
-    async with deploy(writer, tmp_path, "standalone") as cluster, asyncio.timeout(TIMEOUT):
+@on_releases(*JOURNAL_RELEASES)
+async def test_a_journal_restores_its_records_after_an_upgrade(release, tmp_path):
+    async with deploy(release, tmp_path, "standalone") as cluster, asyncio.timeout(TIMEOUT):
         [node], client = cluster.nodes.values(), await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}})
         journal = node.data / "append-journal"
@@ -37,7 +32,7 @@ async def test_a_journal_restores_its_records_in_the_other_version(release, tmp_
             data = segment.read_bytes()
             assert value in data
             segment.write_bytes(data.replace(value, bytes(len(value))))
-        await start(reader, node)
+        await start(CURRENT, node)
         async with client.consumer("t", auto_offset_reset="earliest") as consumer:
             assert [(await consumer.getone()).value for _ in range(count)].count(value) == PARTITIONS
         await assert_healthy(cluster)
@@ -48,11 +43,10 @@ def has_both_journals(node):
     return data.endswith(bytes(1000)) and (node.data / "append-journal").exists()
 
 
-@pytest.mark.parametrize("kind", ["standalone", "cluster"])
-async def test_a_rolling_upgrade_is_rolled_back_after_a_kill(previous, tmp_path, kind):
+async def test_a_rolling_upgrade_is_rolled_back_after_a_kill(previous, tmp_path):
     """The release gets a lone producer's append journal, and a Raft journal that ends with zeros."""
     partition, values = TopicPartition("t", 0), []
-    async with deploy(previous, tmp_path, kind) as cluster, asyncio.timeout(TIMEOUT):
+    async with deploy(previous, tmp_path, "cluster") as cluster, asyncio.timeout(TIMEOUT):
         nodes, client = list(cluster.nodes.values()), await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": 1, "replication_factor": len(nodes)}})
 
@@ -67,16 +61,20 @@ async def test_a_rolling_upgrade_is_rolled_back_after_a_kill(previous, tmp_path,
                     if all(map(has_both_journals, upgraded)):
                         return
 
-        for count, node in enumerate(nodes, 1):
+        *upgraded, last = nodes  # the last broker's upgrade would end rollbacks
+        for count, node in enumerate(upgraded, 1):
             assert await node.stop() == 0
             await start(CURRENT, node)
             await cluster.in_sync()
             await write_and_commit(nodes[:count])
         for node in nodes:  # all at once, so that no broker can repair another
             await node.kill()
-        await start(previous, *nodes)
-        await cluster.in_sync()
+        await start(previous, *upgraded)
         assert (await client.admin.group_offsets("g"))[partition].offset == len(values)
+        async with client.consumer("t", auto_offset_reset="earliest") as consumer:
+            assert [(await consumer.getone()).value for _ in values] == values
+        await start(previous, last)
+        await cluster.in_sync()
         await write_and_commit([])
         async with client.consumer("t", auto_offset_reset="earliest") as consumer:
             assert [(await consumer.getone()).value for _ in values] == values

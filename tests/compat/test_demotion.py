@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.compat.deployment import deploy, replace, start
+from tests.compat.deployment import deploy, start
 from tests.compat.versions import CURRENT, on_releases
 from tests.support.clusters.demotion import described, until_out_of_path
 from tests.support.clusters.traffic import Traffic
@@ -21,17 +21,17 @@ async def test_a_rolling_upgrade_while_a_broker_is_demoted(previous, tmp_path):
     async with deploy(previous, tmp_path / "cluster", "cluster") as cluster, secured_traffic(cluster) as traffic:
         admin, (first, demoted, last) = (await cluster.client()).admin, cluster.nodes.values()
         await admin.demote_broker(demoted.node_id)
-        for node in (first, demoted, last):
+        steps = ((first, CURRENT), (demoted, CURRENT), (first, previous), (first, CURRENT), (last, CURRENT))
+        for node, version in steps:
             await until_out_of_path(cluster, demoted)
             assert await node.stop() == 0
             await traffic.acknowledged(2)
-            await start(CURRENT, node)
+            await start(version, node)
         await until_out_of_path(cluster, demoted)
         assert await admin.demote_broker(demoted.node_id, cancel=True)
         await cluster.in_sync()
         assert (await described(cluster, demoted)).suspension == "cancelled"
 
-        await replace(cluster, previous, first)
         await traffic.acknowledged(2)
         await traffic.verify()
 

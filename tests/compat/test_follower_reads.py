@@ -29,13 +29,14 @@ async def test_rack_readers_survive_an_upgrade_and_a_rollback(previous: Version,
         await start(previous, *nodes)
         await cluster.until(cluster._know_each_other, "every broker knows of every other")
         async with Traffic(cluster, senders=1, rate=5, replicas=3) as traffic:
-            for node in nodes:
+            upgraded = nodes[:-1]  # the last broker's upgrade would end rollbacks
+            for node in upgraded:
                 await node.restart()
                 await cluster.in_sync()
                 await traffic.acknowledged(2)
                 await traffic.caught_up()
-            await cluster.until(lambda: any_follower_serves(nodes), "a follower serves")
-            await replace(cluster, previous, nodes[-1])
+            await cluster.until(lambda: any_follower_serves(upgraded), "a follower serves")
+            await replace(cluster, previous, upgraded[-1])
             await traffic.acknowledged(2)
             await traffic.verify()
     finally:

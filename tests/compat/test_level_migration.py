@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from flyq.model.feature_levels import BASE_LEVEL
+from flyq.model.feature_levels import BASE_LEVEL, HIGHEST_LEVEL
 from flyq.model.releases import OLDEST_RELEASE, UPGRADE_PROCEDURE, is_too_old
 from tests.compat.checks import assert_healthy, dump, feature_level
 from tests.compat.deployment import deploy, launch, replace, start
@@ -91,7 +91,7 @@ async def test_a_lost_broker_starts_empty_after_a_full_stop(release, tmp_path):
         await cluster.until(lambda: all(FENCING in node.log.read_text() for node in (one, two)), "they are fenced")
         await start(CURRENT, lost)
         await asyncio.gather(one.ready(), two.ready())
-        assert await feature_level(cluster) == BASE_LEVEL
+        assert await feature_level(cluster) == HIGHEST_LEVEL
         assert await dump(CURRENT, cluster) == before
         await CURRENT.run("application", "resume", tmp_path)
         await assert_healthy(cluster)

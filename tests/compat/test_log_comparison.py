@@ -12,7 +12,7 @@ from tests.support.clusters.disk_snapshots import PARTITIONS, revert, snapshot, 
 pytestmark = pytest.mark.slow
 
 
-async def test_an_upgraded_cluster_survives_a_reverted_disk_and_can_roll_back(previous, tmp_path):
+async def test_an_upgraded_cluster_survives_a_reverted_disk(previous, tmp_path):
     async with deploy(previous, tmp_path, "cluster") as cluster:
         one, two, three = cluster.nodes.values()
         client = await cluster.client()
@@ -25,7 +25,6 @@ async def test_an_upgraded_cluster_survives_a_reverted_disk_and_can_roll_back(pr
         revert(cluster, two)
         await start(CURRENT, one, two, three)
         await cluster.in_sync()
-        await replace(cluster, previous, one)
         async with asyncio.timeout(60), client.consumer("orders", auto_offset_reset="earliest") as consumer:
             assert {(await consumer.getone()).value.decode() for _ in written} == written
         assert not list(tmp_path.glob("*/data/set-aside"))

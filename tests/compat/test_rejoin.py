@@ -6,18 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.deployment import replace, start
+from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import CURRENT, Version
-from tests.support.clusters.cluster import ProcessCluster
 
 pytestmark = pytest.mark.slow
 
 
 async def test_each_version_rejoins_under_a_leader_of_the_other(previous: Version, tmp_path: Path) -> None:
-    async with ProcessCluster(tmp_path / "cluster", 3, shim=False) as cluster:
+    async with deploy(previous, tmp_path / "cluster", "cluster") as cluster:
         await (await cluster.client()).admin.create_topics({"kept": None})
         one, two, three = cluster.nodes.values()
-        await replace(cluster, previous, three)
+        await replace(cluster, CURRENT, one, two)
         for leader, lost, version in ((three, one, CURRENT), (one, two, previous)):
             await cluster.make_raft_leader(leader)
             await lost.kill()

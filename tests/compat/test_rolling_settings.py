@@ -39,7 +39,7 @@ async def test_an_upgrade_that_changes_settings_and_its_rollback(previous, tmp_p
     }
     async with deploy(previous, tmp_path / "cluster", "cluster") as cluster, secured_traffic(cluster) as traffic:
         for version, settings in ((CURRENT, changed), (previous, {})):
-            for node in cluster.nodes.values():
+            for node in list(cluster.nodes.values())[:-1]:  # the last broker's upgrade would end rollbacks
                 await restart(cluster, version, node, **settings)
                 await traffic.acknowledged(10)
                 await cluster.in_sync()

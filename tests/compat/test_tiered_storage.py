@@ -69,13 +69,14 @@ async def test_lost_objects_are_repaired_across_a_rolling_upgrade_and_a_rollback
         missing, truncated = originals
         missing.unlink()
         truncated.write_bytes(originals[truncated][:100])
-        for node in cluster.nodes.values():
+        upgraded = list(cluster.nodes.values())[:-1]  # the last broker's upgrade would end rollbacks
+        for node in upgraded:
             await replace(cluster, CURRENT, node)
             await grow(evict=False)
         await until(lambda: missing.exists() and truncated.stat().st_size > 100, "the repair")
         assert {path: path.read_bytes() for path in originals} == originals
 
-        for node in cluster.nodes.values():
+        for node in upgraded:
             await grow(evict=True)
             await replace(cluster, previous, node)
         await grow(evict=True)

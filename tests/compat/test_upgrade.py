@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from flyq.cli.produce.record_lines import parse_json
-from flyq.model.errors import NotLeader
-from flyq.model.feature_levels import BASE_LEVEL
+from flyq.model.errors import InvalidRequest, NotLeader
+from flyq.model.feature_levels import BASE_LEVEL, HIGHEST_LEVEL
 from flyq.model.releases import OLDEST_RELEASE, UPGRADE_PROCEDURE
 from tests.compat.checks import assert_healthy, dump, feature_level, slow_down, wait_for_progress
 from tests.compat.deployment import deploy, replace, start
@@ -49,7 +49,7 @@ async def test_released_data_opens_intact(release: Version, tmp_path: Path, kind
             await asyncio.gather(*(node.kill() for node in cluster.nodes.values()))
         await start(CURRENT, *cluster.nodes.values())
         assert await dump(CURRENT, cluster) == before
-        assert await feature_level(cluster) == BASE_LEVEL
+        assert await feature_level(cluster) == HIGHEST_LEVEL
         await CURRENT.run("application", "resume", tmp_path)
         await assert_healthy(cluster)
 
@@ -126,7 +126,9 @@ async def test_rolling_upgrade_under_load(
             await start(version, node)
             await cluster.in_sync()
             await change_metadata(cluster, node.node_id)
-            assert await feature_level(cluster) == BASE_LEVEL
+            assert await feature_level(cluster) == (HIGHEST_LEVEL if node is three else BASE_LEVEL)
+            if node is not three:
+                await check_pauses_are_refused(cluster)
             await wait_for_progress(*loads)
             if node is two:
                 assert await doctor_on_versions(cluster) == ("warning", f"{older.name}: 1, 3; {CURRENT.name}: 2")
@@ -138,6 +140,12 @@ async def test_rolling_upgrade_under_load(
         await assert_healthy(cluster)
         assert await doctor_on_versions(cluster) == ("ok", f"{CURRENT.name} on all brokers")
         assert not any(UPGRADE_PROCEDURE in node.log.read_text() for node in (one, two, three))
+
+
+async def check_pauses_are_refused(cluster: ProcessCluster) -> None:
+    """The controller may run either version."""
+    with pytest.raises(InvalidRequest, match=r"needs feature level 14.*upgrade every broker"):
+        await (await cluster.client()).admin.pause_group("any", reason="a test")
 
 
 async def change_metadata(cluster: ProcessCluster, controller: int) -> None:

@@ -11,7 +11,7 @@ from tests.support.manual.console import console_steps, run_step
 
 pytestmark = pytest.mark.slow
 
-TASKS = ("concepts", "set-retention", "add-partitions", "rewind-a-group", "command-line")
+TASKS = ("concepts", "set-retention", "add-partitions", "incidents", "command-line")
 PAGES = {name: (ROOT / f"docs/guides/{name}.md").read_text() for name in TASKS}
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 TIMES = re.compile(r"\d{4}-\d\d-\d\dT\S+ \(.*? ago\)|\b[\d.]+ (?:ms|s|m \d+ s)\b")
@@ -47,17 +47,17 @@ def test_each_way_to_rewind(flyq, tmp_path, monkeypatch):
     assert flyq("consume", "dated", "-g", "dated", "-o", "start", "-n", 3).code == 0
     (tmp_path / "before.csv").write_bytes(flyq("admin", "groups", "export-offsets", "dated").out)
     offsets = []
-    for option in re.findall(r"(?m)^\| `(--.*?)` \|", PAGES["rewind-a-group"]):
+    for option in re.findall(r"(?m)^\| `(--.*?)` \|", PAGES["incidents"]):
         result = flyq("admin", "groups", "reset-offsets", "dated", *option.split(), "--yes", "--format", "json")
         assert result.code == 0, (option, result.err)
         offsets += [row["after"] for row in json.loads(result.out)["results"]]
     assert offsets == [0, 2, 1, 1, 4, 3]
 
 
-def test_a_running_group_is_not_rewound(flyq, topic, address):
+def test_a_running_group_is_rewound(flyq, topic, address):
     with connect(address) as client, client.consumer(topic, group_id="running"):
         result = flyq("admin", "groups", "reset-offsets", "running", topic, "--to-earliest", "--yes")
-    assert result.code == 1 and "has 1 members; stop them" in result.err
+    assert result.code == 0 and "running is running; the reset pauses" in result.err
 
 
 def test_only_a_possible_partition_count_needs_confirmation(flyq, topic):

@@ -2,6 +2,8 @@
 
 import json
 import urllib.request
+from contextlib import suppress
+from urllib.error import HTTPError
 
 import pytest
 
@@ -35,7 +37,8 @@ class Service:
         assert self.command("alter", "-c", "heartbeat.interval.ms=100").code == 0
 
     def start(self, kind):
-        arguments = ["worker", "app:handle", "--topic", self.topic, f"--{kind}", self.group]
+        source = ["--drop-failed", "--queue"] if kind == "queue" else ["--topic"]
+        arguments = ["worker", "app:handle", *source, self.topic, "--group", self.group, "--concurrency", "1"]
         env = environment(FLYQ_BOOTSTRAP_SERVERS=self.address)
         self.process = start(*arguments, "--listen", f"127.0.0.1:{self.port}", env=env, cwd=self.directory)
 
@@ -64,7 +67,7 @@ class Service:
         block_until(lambda: any(row["committed"] == offset for row in self.described()["offsets"]), "the commit")
 
     def is_ready(self):
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}/readyz") as response:
+        with suppress(HTTPError), urllib.request.urlopen(f"http://127.0.0.1:{self.port}/readyz") as response:
             return response.status == 200
 
 

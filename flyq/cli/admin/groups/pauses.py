@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from flyq.cli.common.options import dry_run_option, format_option, option_duration_ms, partitions_option, with_admin
-from flyq.cli.common.output import note
+from flyq.cli.common.output import JSON, note
 from flyq.cli.common.results import Results
 from flyq.model.errors import RequestTimedOut, UsageError
 from flyq.model.ids import TopicPartition
@@ -61,7 +61,8 @@ async def pause(
     results, error = Results(), None
     if found.state == "pausing" and wait_ms and not dry_run:
         error = RequestTimedOut(f"the pause is stored, but it is still {progress_text(found)}")
-    results.add(id_text(group), "would be paused" if dry_run else found.state, error, pause=pause_document(found))
+    details = {"pause": pause_document(found)} if form == JSON else {}
+    results.add(id_text(group), "would be paused" if dry_run else found.state, error, **details)
     if not dry_run:
         note(f"flyq: {pause_text(found)}")
     note(f"flyq: {SELF_ASSIGNED_NOTE}")
