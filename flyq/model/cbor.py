@@ -56,8 +56,9 @@ _READ_SIZE = 64 * KIB
 """How much the decoder reads from the stream at once; it seeks back over the unused part. With cbor2's default of
 4 KiB, decoding a batch of 1,000 values of 1 KiB takes a sixth longer."""
 
-_idle_decoders: list[CBORDecoder] = []
-"""Decoders that have read a whole input without an error. Creating one costs half as much as decoding a request."""
+_idle_decoders: list[tuple[CBORDecoder, io.BytesIO]] = []
+"""Decoders that have read a whole input without an error, with their streams. Creating one costs half as much as
+decoding a request, and giving it another stream a fifth."""
 _MAX_REUSE_BYTES = 4 * KIB
 """An idle decoder keeps its last input alive."""
 _DECODING_ERRORS = (CBORError, ValueError, TypeError, OverflowError)
@@ -102,13 +103,13 @@ def encode_pieces(value: Any) -> Iterator[bytes]:
 
 def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DEPTH, immutable: bool = False) -> Any:
     """Decode exactly one CBOR item, with tuples for arrays if `immutable`. Raises `MalformedCbor`."""
-    stream, size = io.BytesIO(data), len(data)
+    size = len(data)
     is_reusable = size <= _MAX_REUSE_BYTES and max_depth == MAX_CBOR_DEPTH
     try:
-        decoder = _idle_decoders.pop() if is_reusable else _new_decoder(stream, max_depth)
+        decoder, stream = pair = _idle_decoders.pop() if is_reusable else _new_pair(max_depth)
     except IndexError:  # all are in use
-        decoder = _new_decoder(stream, max_depth)
-    decoder.fp = stream
+        decoder, stream = pair = _new_pair(max_depth)
+    io.BytesIO.__init__(stream, data)  # replaces the contents, without copying `bytes`
     try:
         value = decoder.decode(immutable=immutable)
     except _DECODING_ERRORS as error:
@@ -116,8 +117,13 @@ def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DE
     if stream.tell() != size:
         raise _trailing_bytes(size - stream.tell())
     if is_reusable:
-        _idle_decoders.append(decoder)
+        _idle_decoders.append(pair)
     return value
+
+
+def _new_pair(max_depth: int) -> tuple[CBORDecoder, io.BytesIO]:
+    stream = io.BytesIO()
+    return _new_decoder(stream, max_depth), stream
 
 
 def is_simple_value(value: object) -> bool:

@@ -507,6 +507,13 @@ async def test_shutdown_completes_requests_queued_behind_the_pipeline_bound() ->
         writer.close()
 
 
+@pytest.mark.parametrize(("per_second", "samples"), [(17, 10), (170, 100), (17 * 64, 160)])
+async def test_a_busy_api_is_sampled_at_most_twenty_times_a_second(per_second: int, samples: int) -> None:
+    async with served() as (broker, _, _):
+        sample = broker.registry.stage_timer_if_sampled
+        assert sum(sample(apis.PRODUCE, n / per_second) is not None for n in range(10 * per_second)) == samples
+
+
 async def test_the_stages_of_one_request_of_many_are_measured() -> None:
     """Of each API, the first too; and times are finer than the milliseconds of uvloop's clock."""
     async with served() as (broker, client, _):
@@ -515,6 +522,7 @@ async def test_the_stages_of_one_request_of_many_are_measured() -> None:
         broker.seen.clear()
         for _ in range(SAMPLE_INTERVAL + 1):
             await client.call(apis.METADATA, MetadataRequest(), MetadataResponse, timeout=5)
+            broker.registry._no_sample_before.clear()  # as if the requests were far apart
         await client.start_call(apis.FETCH, FetchRequest([]))
         measured = [number for number, request in enumerate(broker.seen) if request.stages is not None]
         assert measured == [0, SAMPLE_INTERVAL, SAMPLE_INTERVAL + 1]
