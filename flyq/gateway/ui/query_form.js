@@ -144,9 +144,7 @@ export class QueryForm {
       field("Partition", this.partition),
       parts,
       this.filters,
-      uncommitted,
-      h("button", { class: "button main", type: "submit" }, "Show"),
-      more,
+      h("div", { class: "submit" }, uncommitted, h("button", { class: "button main", type: "submit" }, "Show"), more),
     );
   }
 

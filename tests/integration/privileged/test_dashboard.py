@@ -191,26 +191,20 @@ async def find_a_record_by_keys(browser: Browser, cluster: ProcessCluster) -> No
 async def the_command_finds_the_same(
     browser: Browser, cluster: ProcessCluster, output: pytest.CaptureFixture[str]
 ) -> None:
-    """For every form input; options that the command cannot express are noted beside it."""
-    for query, count in {
-        "": 50, "key=k3": 1, "partition=1&key=k40": 1, "show=start&key=k3": 1, "show=offset&from=19": 4,
-        "show=index&field=key&is=k3*": 11, "show=index&field=key&is=k3*&partition=0": 5,
-    }.items():  # fmt: skip
-        rows, found, beside = await page_and_command(browser, output, query, count)
-        assert (len(rows), found, beside) == (count, rows, ""), query
-    rows, found, beside = await page_and_command(browser, output, "value=number%22: 7}", 1)
-    assert (rows < found, "cannot filter by value" in beside) == (True, True)
+    """Through a cluster, and from an offset that one partition no longer has."""
     await (await cluster.client()).admin.delete_records({TopicPartition("orders", 0): 19})
-    rows, found, beside = await page_and_command(browser, output, "show=offset&from=18", 6)
-    assert (rows - found, "are omitted" in beside) == ({"0:19"}, True)
-    rows, found, beside = await page_and_command(browser, output, "show=offset&from=18&partition=0", 1)
-    assert (found, beside) == (rows, "")
+    for query, count in {
+        "": 42, "key=k4": 1, "partition=1&key=k40": 1, "show=start&key=k4": 1, "value=number%22: 7}": 1,
+        "show=offset&from=18": 6, "show=offset&from=18&partition=0": 1, "show=index&field=key&is=k3*": 6,
+    }.items():  # fmt: skip
+        rows, found = await page_and_command(browser, output, query, count)
+        assert (len(rows), found) == (count, rows), query
 
 
 async def page_and_command(
     browser: Browser, output: pytest.CaptureFixture[str], query: str, count: int
-) -> tuple[set[str], set[str], str]:
-    """The records of the page and of its command, and what stands beside that."""
+) -> tuple[list[str], list[str]]:
+    """The records of the page and of its command."""
     await browser.evaluate("document.querySelector('main').replaceChildren()")  # what is read next is the next page's
     await browser.evaluate(f"location.hash = {f'#/messages/orders?{query}'!r}")
     await browser.until(f"document.querySelector('main').innerText.includes('{count} record')")
@@ -224,8 +218,7 @@ async def page_and_command(
         code = await asyncio.to_thread(run, [*arguments, "--record-format", "%p:%o\\n"])
     out, err = output.readouterr()
     assert (program, code, err) == ("flyq", 0, ""), text
-    beside = await browser.evaluate("document.querySelector('details p')?.innerText ?? ''")
-    return {*rows}, {*out.split()}, beside
+    return rows, out.split()
 
 
 async def hostile_input_is_escaped(browser: Browser, cluster: ProcessCluster) -> None:

@@ -328,9 +328,9 @@ export default async function topic(page) {
   }
   const { partitions } = await page.load(() => get(path));
   if (page.isClosed) return;
-  rows.push(
-    ...partitions.map((entry) => ({ topic: name, followers: [], problems: null, high_watermark: -1, ...entry })),
-  );
+  for (const entry of partitions) {
+    rows[entry.partition] ??= { topic: name, followers: [], problems: null, high_watermark: -1, ...entry };
+  }
   showRows();
   const linked = page.query.get("open")?.split(",") ?? [];
   for (const { partition } of rows) if (linked.includes(String(partition))) toggle(partition);
