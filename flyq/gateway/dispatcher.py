@@ -24,8 +24,12 @@ from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
 from flyq.protocol.request import Handler, Reply, Request
 
-_ABOUT_CHANGES = re.compile(r"^the cluster's metadata cannot be changed now: |; nothing was (done|changed)$")
-"""What errors tell the sender of a change. It would confuse a client that only reads."""
+_ABOUT_CHANGES = re.compile(r"^the cluster's metadata cannot be changed now: |; nothing was (done|changed|sent)$")
+
+
+def for_reader(message: str) -> str:
+    """Remove what an error tells the sender of a change, because it would confuse a client that only reads."""
+    return _ABOUT_CHANGES.sub("", message)
 
 
 def http_handler(registry: ConnectionRegistry) -> Handler:
@@ -83,7 +87,7 @@ class RequestDispatcher:
                 result = await result
         except FlyqError as error:
             if request.method == "GET":
-                error.message = _ABOUT_CHANGES.sub("", error.message)
+                error.message = for_reader(error.message)
             raise
         if not isinstance(result, Reply) or not isinstance(result.message, api.response):
             raise FlyqError(f"{api.name} returned no response")

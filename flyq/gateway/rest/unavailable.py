@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from flyq.gateway.dispatcher import for_reader
 from flyq.model.errors import AuthenticationFailed, FlyqError, NotAuthorized, UnknownIndex, error_from_code
 from flyq.model.messages.core import Result
 
@@ -26,7 +27,7 @@ class Unavailable:
         """Record a partition's error, or raise it if it fails the request."""
         if not self._partial or isinstance(error, _REQUEST_ERRORS):
             raise error
-        self._reasons[partition] = error.message
+        self._reasons[partition] = for_reader(error.message)
 
     def add_undecoded(self, partition: int, records: int | None, offset: int | None, reason: str) -> None:
         """Count records that may match, but were not decoded. `offset` and `reason` are those of the first."""

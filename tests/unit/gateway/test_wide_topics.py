@@ -88,7 +88,7 @@ def fail_partition_1(server: Any, api: Api[Any, Any], error: type[FlyqError]) ->
         if request.api is api:
             for query, result in zip(request.message.partitions, reply.message.partitions, strict=True):
                 if query.partition == 1:
-                    result.error, result.message = error.code, "the reason"
+                    result.error, result.message = error.code, "the reason; nothing was sent"
         return reply
 
     server.respond = respond
