@@ -24,7 +24,7 @@ from flyq.gateway.rest.unavailable import Unavailable
 from flyq.gateway.upgrade import peer_of
 from flyq.host.concurrency.client_queue import ClientQueue
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptBatch, InvalidRequest, NotLeader
+from flyq.model.errors import CorruptBatch, InvalidRequest, NotAvailable
 from flyq.model.index_fields import KEY
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
 from flyq.model.messages.core import TopicInfo
@@ -191,7 +191,7 @@ class _Page:
             rest = memoryview(payload)
             for search, result in zip(searches, response.partitions, strict=True):
                 batches, rest = rest, rest[result.size :]
-                if result.error == NotLeader.code and len(searches) > 1:
+                if len(searches) > 1 and result.error and result.error != NotAvailable.code:
                     search.is_alone = True
                 elif not self.unavailable.succeeded(search.partition, result):
                     merge.drop(search.partition)
