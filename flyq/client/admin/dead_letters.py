@@ -121,11 +121,17 @@ class DeadLetterAdmin(BaseAdmin):
 
     async def _send_settlement(self, request: dl.SettleDeadLettersRequest, value: bytes | None) -> dl.Settlement:
         cluster, api = self._cluster, apis.SETTLE_DEAD_LETTERS
-        connection = await cluster.retrying(cluster.any_connection)
         body = () if value is None else (value,)
-        with operator_action("settling dead letters"):
+
+        async def attempt() -> dl.Settlement:
+            connection = await cluster.any_connection()
             reply = await cluster.request(connection, api, request, api.response, timeout=_SETTLE_SECONDS, body=body)
-        return reply[0]
+            return reply[0]
+
+        # If a response is lost, the repeated request reports its letters as `already_settled`.
+        with operator_action("settling dead letters"):
+            result: dl.Settlement = await cluster.retrying(attempt)
+        return result
 
 
 def _add(total: dl.Settlement, part: dl.Settlement) -> None:

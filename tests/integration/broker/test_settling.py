@@ -12,7 +12,7 @@ import flyq
 from flyq import TopicPartition
 from flyq.broker.services.dead_letters import handlers, reading
 from flyq.client.cluster.cluster import Cluster
-from flyq.errors import InternalTopic, InvalidRequest, RejectedByValidator, UnknownApi
+from flyq.errors import ConnectionLost, InternalTopic, InvalidRequest, RejectedByValidator, UnknownApi
 from flyq.gateway.rest import dead_letters as rest
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, skips_replay
 from flyq.model.names import RECEIPTS_TOPIC
@@ -173,6 +173,34 @@ async def test_letters_that_are_newer_than_the_stored_bitmap_stay_waiting(client
         await consumer.commit({tp: flyq.OffsetAndMetadata(0, state.metadata().decode())})
     await client.admin.discard_dead_letters("dead", ["0:5"])
     assert await waiting_ids(client, "dead") == ["0:0", "0:3", "0:4"]
+
+
+async def test_a_lost_response_is_asked_for_again(client, monkeypatch):
+    await write(client, b"0")
+    request, lost = Cluster.request, []
+
+    async def lose_one(self, connection, api, *arguments, **options):
+        reply = await request(self, connection, api, *arguments, **options)
+        if api is apis.SETTLE_DEAD_LETTERS and not lost:
+            lost.append(reply[0])
+            raise ConnectionLost("the connection was reset")
+        return reply
+
+    monkeypatch.setattr(Cluster, "request", lose_one)
+    result = await client.admin.replay_dead_letters("dead", ["0:0"])
+    assert (result.already_settled, result.receipts) == (["0:0"], lost[0].receipts)
+    assert len(await stored(client, "orders")) == 1
+
+
+async def test_a_backup_keeps_the_state_and_the_history(client, tmp_path):
+    await write(client, b"0", b"1")
+    receipts = (await client.admin.discard_dead_letters("dead", ["0:1"], reason="test order")).receipts
+    await client.admin.create_backup(str(tmp_path / "backup"))
+    async with kafka_broker(tmp_path / "new") as broker, flyq.connect(broker.address) as restored:
+        await restored.admin.restore_backup(str(tmp_path / "backup"))
+        result = await restored.admin.replay_dead_letters("dead", ["0:0", "0:1"])
+        assert (result.settled, result.already_settled, result.receipts[1:]) == (["0:0"], ["0:1"], receipts)
+        assert await restored.admin.dead_letter_history("dead") == result.receipts
 
 
 async def test_older_brokers_are_named(client, monkeypatch):

@@ -188,7 +188,7 @@ WAYS = {
     ways.waiting_batch_worker: (UP, PAST_CLOSE_TIMEOUT, None),
     ways.transactional_batch_worker: (UP, PAST_CLOSE_TIMEOUT, None),
     ways.outbox_relay: (UP, PAST_CLOSE_TIMEOUT, defaults),
-    ways.replay: (UP, PAST_CLOSE_TIMEOUT, defaults),
+    ways.replay: (DOWN, PAST_CLOSE_TIMEOUT, defaults),  # the command reads the letters, and a broker writes them
     ways.backup: (DOWN, PAST_REQUEST_TIMEOUT, defaults),
     ways.restore: (UP, PAST_REQUEST_TIMEOUT, failover),
     ways.kafka_import: (UP, PAST_REQUEST_TIMEOUT, defaults),

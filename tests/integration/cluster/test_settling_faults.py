@@ -30,10 +30,12 @@ class Site:
 
     def __init__(self, directory, brokers, monkeypatch):
         self.directory, self.brokers, self.random = directory, brokers, Random(SEED)
-        self.values, self.faults, self.steps = {}, {}, count()
+        self.values, self.faults, self.steps, self.is_dying = {}, {}, count(), False
         attempt = Calls._attempt
 
         async def with_faults(calls, message, batches):
+            if self.is_dying:
+                raise FlyqError("a killed broker cannot abort")
             is_change = isinstance(message, CHANGES)
             if is_change and (fault := self.faults.pop(next(self.steps), None)):
                 await fault()
@@ -93,7 +95,10 @@ class Site:
         if kind in ("abandoned", "tab closed"):
             request.cancel()
         elif kind == "killed":
+            request.cancel()  # or the client would try another broker
+            self.is_dying = True
             await self.brokers[number].stop(clean=False)
+            self.is_dying = False
             self.brokers[number] = broker_of(self.directory, number + 1)
             await self.brokers[number].start()
         allowed = {"lost response": (), "overtaken": (FencedProducer,)}.get(kind, (FlyqError, asyncio.CancelledError))

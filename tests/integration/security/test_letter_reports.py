@@ -5,7 +5,9 @@ import asyncio
 import pytest
 
 from flyq.broker.monitoring.groups import dead_letters as monitoring
+from flyq.errors import NotAuthorized
 from flyq.gateway.rest import dead_letters as rest
+from flyq.model.names import RECEIPTS_TOPIC
 from flyq.model.security import Acl, Operation, ResourceKind
 from tests.support.waiting import until
 
@@ -68,6 +70,22 @@ async def test_the_list_follows_acls_and_limits(secure, client, monkeypatch):
     assert await listed("?limit=2") == ([59, 58], 25, 25, True)
     await discard(client, range(2, 59))
     assert await listed() == ([59, 1, 0], 3, 3, False)
+
+
+async def test_a_user_who_may_settle_cannot_use_the_topic_of_receipts(secure, client):
+    acls = [
+        Acl("User:app", Operation.READ, ResourceKind.TOPIC, "dead"),
+        Acl("User:app", Operation.READ, ResourceKind.GROUP, "flyq-dead-letters"),
+        Acl("User:app", Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, "flyq-dead-letters.dead"),
+    ]
+    async with secure.connect(await secure.user("app", acls)) as app:
+        assert (await app.admin.replay_dead_letters("dead", ["0:0"], groups="all")).refused
+        await app.admin.discard_dead_letters("dead", ["0:0"])
+        assert [receipt.user for receipt in await app.admin.dead_letter_history("dead")] == ["User:app"]
+        with pytest.raises(NotAuthorized):
+            await app.admin.dead_letter_history("orders")
+        with pytest.raises(NotAuthorized):
+            await app.admin.describe_topics([RECEIPTS_TOPIC])
 
 
 @pytest.mark.parametrize(

@@ -145,6 +145,7 @@ class Settler:
     async def _replay(self, router: Router, replays: Sequence[Replay]) -> None:
         done = count = size = 0
         for step in _steps(replays):
+            await asyncio.sleep(0)  # a dry run may wait for nothing else
             sends = await self._route(router, step)
             done, count = done + len(step), count + len(sends)
             size += await self._write(sends) if sends else 0
