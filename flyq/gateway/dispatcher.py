@@ -57,10 +57,10 @@ def http_handler(registry: ConnectionRegistry) -> Handler:
     return handle
 
 
-def _is_consumer(request: web.Request) -> bool:
-    """Return whether a request asks for records, unless it only displays them. Other routes read to report a state."""
+def _asks_for_records(request: web.Request) -> bool:
+    """Other routes read records only to report a state, such as a lag."""
     is_read = request.method == "GET" and request.path.endswith(("/records", "/lookup"))
-    return is_read and request.path.startswith("/v1/topics/") and not flag(request.query, "monitoring")
+    return is_read and request.path.startswith("/v1/topics/")
 
 
 class RequestDispatcher:
@@ -78,8 +78,10 @@ class RequestDispatcher:
     ) -> tuple[R, Buffer]:
         """Return the response and its payload. Without `broker`, this broker or the partition leader responds."""
         peer = peer_of(request)
-        if isinstance(message, m.FetchRequest | LookupRequest) and not _is_consumer(request):
-            message = replace(message, monitoring=True)
+        is_own_read = False
+        if isinstance(message, m.FetchRequest | LookupRequest):
+            is_own_read = not _asks_for_records(request)
+            message = replace(message, monitoring=is_own_read or flag(request.query, "monitoring"))
         native_request = Request(api, api.max_version, 0, message, memoryview(payload), peer, broker=broker)
         try:
             result = self._handler(native_request)
@@ -91,7 +93,7 @@ class RequestDispatcher:
             raise
         if not isinstance(result, Reply) or not isinstance(result.message, api.response):
             raise FlyqError(f"{api.name} returned no response")
-        if result.payload and peer.activity is not None:
+        if result.payload and peer.activity is not None and not is_own_read:
             peer.activity.replied(api.name, peer.remote, message, native_request.payload, result)
         return result.message, result.payload[0] if len(result.payload) == 1 else b"".join(result.payload)
 

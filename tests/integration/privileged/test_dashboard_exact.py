@@ -160,7 +160,8 @@ async def check_bytes_out(browser, client, address):
     async def sent():
         async with aiohttp.request("GET", f"http://{address}/metrics") as response:
             lines = (await response.text()).splitlines()
-        return sum(float(line.split()[1]) for line in lines if line.startswith("flyq_topic_sent_bytes_total"))
+        wanted = tuple(f'flyq_topic_sent_bytes_total{{topic="{topic}"}}' for topic in ("plain", TOPIC))
+        return sum(float(line.split()[1]) for line in lines if line.startswith(wanted))
 
     await client.admin.reset_group_offsets("stopped", {TopicPartition("plain", 0): 0})
     before = await sent()

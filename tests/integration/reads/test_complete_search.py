@@ -67,3 +67,18 @@ async def test_binary_and_long_fields(rig):
     letters = (await get("/v1/dead-letters/t"))["letters"]
     assert [it["key"] for it in letters] == ["ü" * 249 + "…", ("be ef " * 50)[:249] + "…", "be ef", "be ef"]
     assert letters[0]["error"] == "E" * 249 + "…"
+
+
+async def test_measuring_a_lag_does_not_make_a_client_a_reader(rig):
+    client, get = rig
+    async with client.producer() as producer:
+        await producer.send("t", b"v", partition=0, headers={"flyq-topic": "s"})
+    await client.admin.reset_group_offsets("g", {flyq.TopicPartition("t", 0): 0})
+
+    async def users():
+        return len((await get("/v1/clients?topic=t"))["clients"])
+
+    assert (await get("/v1/groups/g"))["lag"] == 1 and (await get("/v1/dead-letters/t"))["letters"]
+    assert await users() == 1  # the producer
+    await get("/v1/topics/t/records?monitoring=1")
+    assert await users() == 2
