@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets
+from flyq.metadata.commands.group_commands import DeleteGroup, EndPause, OffsetReset, PauseGroup, ResetOffsets
 from flyq.model.queues.share_pages import read_pages
 from tests.sim.queues.broker import Broker
 from tests.sim.queues.oracle import require
@@ -27,6 +27,7 @@ FAULTS = (
     "fill_offsets",
     "snapshot",
     "cancel",
+    "pause_queue",
 )
 _STUCK_SECONDS = 90
 """Enough for the first job of a queue to use all its attempts, each with the longest lock."""
@@ -200,6 +201,26 @@ class Faults:
         for each in world.partitions:
             world.oracle.was_reset(each, None)
         world.configure()
+
+    def pause_queue(self, partition: int) -> None:
+        """An operator pauses the queue or a partition, and may reset that while the workers stay."""
+        world = self.world
+        topics = self.rng.choice(({}, {"jobs": (partition,)}))
+        for_reset = self.rng.random() < 0.5
+        reply = world.commit(PauseGroup(world.group, world.wall_ms, topics=topics, for_reset=for_reset))
+        if reply.ok:
+            world.after(self.rng.uniform(0.1, 3), self._end_pause, partition, world.index, for_reset)
+
+    def _end_pause(self, partition: int, pause: int, for_reset: bool) -> None:
+        """As with fencing, the reset does not wait for the running jobs."""
+        world = self.world
+        if for_reset and not self._is_healed and len(world.members()):
+            offset = max(0, len(world.log(partition).records) - self.rng.choice((0, 8)))
+            resets = [OffsetReset(world.topic, partition, offset)]
+            if world.commit(ResetOffsets(world.coordinator_epoch, world.group, resets, world.wall_ms, pause=pause)).ok:
+                world.oracle.was_reset(partition, offset)
+                return
+        world.commit(EndPause(world.group, pause, world.wall_ms))
 
     def cancel(self, partition: int) -> None:
         """Operators cancel jobs around the queue's position, at brokers that may no longer lead."""

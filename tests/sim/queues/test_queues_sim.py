@@ -47,7 +47,7 @@ def test_a_mutant_is_detected(name: str) -> None:
 
 
 def test_every_rule_has_a_mutant() -> None:
-    assert {name.partition("_")[0] for name in MUTANTS} == {f"q{number}" for number in (*range(1, 17), 19)}
+    assert {name.partition("_")[0] for name in MUTANTS} == {"o12", *(f"q{number}" for number in (*range(1, 17), 19))}
 
 
 def test_every_mutant_applies_to_the_current_source() -> None:
