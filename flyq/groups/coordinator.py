@@ -38,7 +38,7 @@ from flyq.groups.members import (
 )
 from flyq.groups.other_protocol import FOR_CLASSIC_MEMBERS, waiting_error
 from flyq.groups.pauses.status import announce_pauses
-from flyq.groups.target import shared_partitions
+from flyq.groups.target import shared_partitions, without_paused
 from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember
 from flyq.metadata.controller.group_type import wrong_type_text
 from flyq.metadata.image.delta import GroupsDelta
@@ -240,6 +240,9 @@ class GroupCoordinator:
         before, group.state = group.state, state
         if before.configs != state.configs or before.pauses is not state.pauses:
             group.schedule_rebalance(moment.now)
+        if before.pauses is not state.pauses and group.target is not None:
+            # The response that announces a pause also revokes, so that no record uses its last attempt in between.
+            group.target = without_paused(self.image, state, group.target)
         if before.members is state.members:
             return
         changed = sorted(state.members.changed_keys(before.members))

@@ -1,5 +1,6 @@
 """`flyq admin groups pause`, `resume` and `reset-offsets` with running workers."""
 
+import asyncio
 import json
 import urllib.request
 from contextlib import suppress
@@ -7,11 +8,11 @@ from urllib.error import HTTPError
 
 import pytest
 
-from flyq import sync
+from flyq import Retry, connect, sync
 from flyq.health.codes import GROUP_PAUSED
 from flyq.host.ports import free_ports
 from tests.support.commands import environment, start
-from tests.support.waiting import block_until
+from tests.support.waiting import block_until, until
 
 pytestmark = pytest.mark.slow
 
@@ -219,3 +220,28 @@ def test_bad_input_pauses_nothing(service, address, arguments, text):
     assert (refused.code != 0, text in refused.err) == (True, True), refused
     with sync.connect(address) as client:
         assert client.admin.describe_groups([service.group])[service.group.encode()].pauses == []
+
+
+@pytest.mark.parametrize("fails_first", [True, False], ids=["in its backoff", "in its handler"])
+async def test_a_failing_record_waits_for_the_resume_instead_of_using_its_attempts(address, topic, fails_first):
+    calls, events = [], []
+
+    async def handle(record):
+        calls.append(record.offset)
+        if len(calls) == 1:
+            await until(lambda: fails_first or "group_paused" in events, "the pause arrives")
+            raise ConnectionError("the provider is down")
+
+    async with connect(address, on_state=lambda event: events.append(event.kind)) as client:
+        await client.admin.alter_group(topic, {"heartbeat.interval.ms": 100})
+        async with client.producer() as producer:
+            await producer.send_and_wait(topic, b"order", partition=0)
+        retry = Retry(attempts=2, backoff="10m") if fails_first else Retry(attempts=1)
+        async with client.consumer(topic, group_id=topic) as consumer:
+            run = asyncio.ensure_future(consumer.run(handle, retry=retry))
+            await until(lambda: calls, "the first attempt")
+            assert (await client.admin.pause_group(topic, reason="provider down")).state == "paused"
+            assert (calls, run.done()) == ([0], False)
+            await client.admin.resume_group(topic)
+            await until(lambda: calls == [0, 0], "the record is handled")
+            run.cancel()

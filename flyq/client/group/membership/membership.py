@@ -161,6 +161,11 @@ class Membership:
         """Whether the member still owns the partition, even if it is being revoked."""
         return self._serials.get(key) == serial and self._clock() < self.view.until
 
+    @property
+    def has_pauses(self) -> bool:
+        """Whether an operator has paused any part of the group, as of the last heartbeat."""
+        return bool(self._member.pauses)
+
     def mark_busy(self, since: float | None = None) -> None:
         """Report that the application began processing at `since` (default: now). Restarts `max_poll_interval_ms`."""
         self._busy_since = self._clock() if since is None else since

@@ -403,6 +403,21 @@ class Runner(HandlerRun):
             if item.owned.revoked:
                 _leave_to_next_owner(item)
 
+    async def _wait_unless_withheld(self, item: Item, seconds: float) -> None:
+        """Raises `_Stopped` if a pause takes the partition, so that the record does not use up its attempts."""
+        deadline = boot_time() + seconds
+        while True:
+            await self._sleep(min(deadline - boot_time(), _REVOCATION_CHECK_SECONDS))
+            if self._is_withheld(item):
+                _leave_to_next_owner(item)
+            if boot_time() >= deadline:
+                return
+
+    def _is_withheld(self, item: Item) -> bool:
+        """Whether the record's partition is being revoked while an operator has paused the group (O12)."""
+        membership = self._session.membership
+        return item.owned.revoked and membership is not None and membership.has_pauses
+
     # -- polling ---------------------------------------------------------------------------------------------
 
     async def _poll_loop(self) -> None:
@@ -671,7 +686,7 @@ class Runner(HandlerRun):
             return FINISHED
         if item.owned.is_removed or self._aborting:
             raise _Stopped  # the partition's next owner gets the record
-        if item.record is paused_record:  # a thread may have continued with another record
+        if item.record is paused_record or self._is_withheld(item):  # a thread may have continued with another record
             _leave_to_next_owner(item)  # the cause of the pause may have failed it
         self._waiting_partitions.on_failure(item)
         outage_delay = self._outage_delay(item, failure)
@@ -694,7 +709,7 @@ class Runner(HandlerRun):
         if is_outage:  # it may never end, so a rebalance must not wait for it
             await self._wait_unless_revoked(item, delay)
         else:
-            await self._sleep(delay)
+            await self._wait_unless_withheld(item, delay)
         if self._rate_limit is not None or not self._has_room():  # only the scheduler applies these limits
             return QUEUED
         item.successor = self._spawn(self._handle(item))  # without this attempt's context variables
