@@ -28,6 +28,7 @@ export class GroupActions {
     return {
       title: "Action",
       numeric: true,
+      hideIfNarrow: true,
       shownIf: (rows) => rows.some((row) => this.topics.get(row.topic)),
       of: isOffered,
       draw: (offered, row) => offered && button({ class: "plain" }, () => open(row), label),
