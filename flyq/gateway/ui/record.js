@@ -147,7 +147,7 @@ export const recordSummary = (record) => [
     ["Key", h("code", {}, keyText(record))],
   ]),
   cutValueNotice(record),
-  viewer(record.value, record.decoded?.value?.json),
+  viewer(record.value, record.decoded?.value?.json, ""),
 ];
 
 /** Fetch a whole record. */
