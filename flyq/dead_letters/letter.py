@@ -26,6 +26,13 @@ class Letter(NamedTuple):
         return f"{self.record.partition}:{self.record.offset}"
 
     @property
+    def origin(self) -> tuple[str | None, int | None, int] | None:
+        """The topic, partition and offset of the record that failed, if the letter has that offset."""
+        failure = self.failure
+        offset = failure.source_offset
+        return None if offset is None else (failure.source_topic, failure.source_partition, offset)
+
+    @property
     def name(self) -> str | None:
         return job_name(self.record.headers)
 

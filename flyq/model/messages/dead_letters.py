@@ -26,6 +26,8 @@ class SettleDeadLettersRequest(Message):
     A replay goes to each letter's source topic, or to `to`. `groups` says who should handle its records: those in which
     they `failed`, or `all`. Without it, the request is refused if the two could differ. With `edit`, the payload is the
     new value of the only letter: JSON if the old value has a schema, and otherwise the bytes to write.
+
+    `only_ids` saves the search for other letters of the same records, if the client knows that there are none.
     """
 
     topic: Name
@@ -35,6 +37,7 @@ class SettleDeadLettersRequest(Message):
     groups: ReplayGroups | None = None
     reason: Annotated[str, Meta(max_length=MAX_REASON_LENGTH)] = ""
     dry_run: bool = False
+    only_ids: bool = False
 
 
 class ReplayedRecords(Message):

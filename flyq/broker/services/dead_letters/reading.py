@@ -58,9 +58,9 @@ class Scan:
         self._calls, self._image, self._topic, self._requested = calls, image, topic, requested
         self._room = self._others = 0
 
-    async def run(self, *, for_replay: bool) -> None:
+    async def run(self, *, keeps_records: bool, finds_others: bool) -> None:
         """Raises `FlyqError` if a needed partition is unavailable."""
-        self._room, self._others = (KEPT_BYTES, MAX_OTHER_LETTERS) if for_replay else (0, 0)
+        self._room, self._others = KEPT_BYTES if keeps_records else 0, MAX_OTHER_LETTERS if finds_others else 0
         found = await self._calls(OffsetFetchRequest(DEAD_LETTER_GROUP, None, TIMEOUT_MS), OffsetFetchResponse)
         commits = {it.partition: it for it in found.partitions if it.topic_id == self._topic.topic_id}
         for partition in range(len(self._topic.partitions)):

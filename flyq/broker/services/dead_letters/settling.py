@@ -79,7 +79,8 @@ class Settler:
 
     async def run(self) -> Settlement:
         """Raises `FlyqError` before anything is written. A later error is in the result."""
-        await self._scan.run(for_replay=self._router is not None)
+        is_replay = self._router is not None
+        await self._scan.run(keeps_records=is_replay, finds_others=is_replay and not self._request.only_ids)
         selected = [letter for letter in self._scan.letters if letter.selected]
         if selected and not self._scan.is_dead_letter_topic and self._request.to is None:
             raise InvalidRequest(f"no record of {self._topic.name} has dead-letter headers")
