@@ -3,6 +3,7 @@
 import datetime
 import io
 import json
+from random import Random
 
 import aiohttp
 import fastavro
@@ -161,13 +162,14 @@ async def test_empty_null_and_large_fields_are_replayed_exactly(client, monkeypa
     assert [(it.key, it.value) for it in await stored(client, "orders")] == [(it and b"k", it) for it in values]
 
 
-async def test_letters_that_are_newer_than_the_stored_bitmap_stay_waiting(client, monkeypatch):
-    """After a data loss, they have the offsets of settled letters."""
-    monkeypatch.setattr(reading, "_FETCH_BYTES", 1)
+async def test_letters_that_are_newer_than_the_stored_bitmap_stay_waiting(client):
+    """After a data loss, they have the offsets of settled letters. They are large, so that a fetch could skip them."""
     async with client.producer() as producer:
         for offset, timestamp in enumerate([5, 5, 5, 9, 9, 9]):
             headers = letter_headers(offset)
-            await producer.send_and_wait("dead", b"v", headers=headers, partition=0, timestamp=timestamp)
+            await producer.send_and_wait(
+                "dead", Random(0).randbytes(600_000), headers=headers, partition=0, timestamp=timestamp
+            )
     tp, state = TopicPartition("dead", 0), Settled(0, bytes([0b011110]), 5)
     async with client.consumer(partitions=[tp], group_id=DEAD_LETTER_GROUP, enable_auto_commit=False) as consumer:
         await consumer.commit({tp: flyq.OffsetAndMetadata(0, state.metadata().decode())})
