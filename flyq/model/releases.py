@@ -2,6 +2,8 @@
 
 import re
 
+from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
+
 OLDEST_RELEASE = "0.11.0"
 
 UPGRADE_PROCEDURE = (
@@ -15,3 +17,8 @@ _EARLIER_RELEASES = re.compile(r"0\.([1-9]|10)\.0")
 def is_too_old(version: str) -> bool:
     """Whether `version` names a release before `OLDEST_RELEASE`. Other programs may send any text, or none."""
     return _EARLIER_RELEASES.fullmatch(version) is not None
+
+
+def needs_upgrade_text(action: str) -> str:
+    """Return the message for an operator's action that a broker of the previous release prevents."""
+    return f"{action} needs feature level {OPERATOR_ACTIONS_LEVEL}; upgrade every broker first"

@@ -12,6 +12,7 @@ from flyq.client.admin.executor import operator_action
 from flyq.client.arguments import checked_methods
 from flyq.model.dead_letters import letter_position
 from flyq.model.errors import UsageError, error_from_code
+from flyq.model.inputs.reasons import check_reason
 from flyq.model.messages import dead_letters as dl
 from flyq.protocol import apis
 
@@ -106,8 +107,7 @@ class DeadLetterAdmin(BaseAdmin):
         self, request: dl.SettleDeadLettersRequest, value: bytes | None, total: dl.Settlement
     ) -> dl.Settlement:
         """Send any number of IDs, and add each response to `total`, which shows the progress after an error."""
-        if len(request.reason) > dl.MAX_REASON_LENGTH:
-            raise UsageError(f"a reason can have at most {dl.MAX_REASON_LENGTH} characters")
+        check_reason(request.reason, limit=dl.MAX_REASON_LENGTH)
         ids = list(dict.fromkeys("{}:{}".format(*letter_position(text, UsageError)) for text in request.ids))
         while True:
             sent, ids = ids[: dl.MAX_LETTERS_PER_REQUEST], ids[dl.MAX_LETTERS_PER_REQUEST :]

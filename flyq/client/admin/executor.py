@@ -17,8 +17,8 @@ from flyq.model.errors import (
     RequestTimedOut,
     UnknownApi,
 )
-from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
 from flyq.model.messages import core as m
+from flyq.model.releases import needs_upgrade_text
 from flyq.protocol.apis import METADATA, Api, Q, R
 
 T = TypeVar("T")
@@ -38,8 +38,7 @@ def operator_action(action: str) -> Iterator[None]:
     try:
         yield
     except UnknownApi:
-        message = f"{action} needs feature level {OPERATOR_ACTIONS_LEVEL}; upgrade every broker first"
-        raise InvalidRequest(message) from None
+        raise InvalidRequest(needs_upgrade_text(action)) from None
 
 
 class RequestExecutor:

@@ -10,11 +10,12 @@ from msgspec.structs import replace
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.consumer.lag import measure_lag
 from flyq.model.errors import FlyqError, GroupHasMembers, NotAvailable, error_from_code
-from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
 from flyq.model.ids import TopicPartition
+from flyq.model.inputs.reasons import check_reason
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 from flyq.model.messages import offset as o
 from flyq.model.messages.history import DescribeHistoryRequest
+from flyq.model.releases import needs_upgrade_text
 from flyq.model.reports.group_reports import GroupReports, uncommitted_partitions
 from flyq.model.reports.lag_rows import OffsetLag
 from flyq.protocol import apis
@@ -124,12 +125,12 @@ class GroupRequests:
 
     async def reset(self, request: o.ResetOffsetsRequest) -> list[int]:
         """Reset offsets, and return `ResetOffsetsResponse.before`."""
+        check_reason(request.reason)
         try:
             response = await self._executor.write(apis.RESET_OFFSETS, request, request.timeout_ms)
         except GroupHasMembers as error:
             if request.pause and error.details.get("members"):  # a broker of 0.12.0 ignores `pause`
-                level = f"feature level {OPERATOR_ACTIONS_LEVEL}"
-                message = f"{error.message}, or upgrade every broker: the reset of a running group needs {level}"
+                message = f"{error.message}, because {needs_upgrade_text('the reset of a running group')}"
                 raise GroupHasMembers(message, error.details) from None
             raise
         if response.error:

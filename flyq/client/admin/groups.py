@@ -27,7 +27,8 @@ from flyq.client.settings import id_bytes
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable, OffsetOutOfRange, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
-from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST, MAX_PAUSE_REASON
+from flyq.model.inputs.reasons import check_reason
+from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import AT_LATEST, PartitionRef, Result
 from flyq.model.messages.departures import Departure
@@ -250,8 +251,7 @@ class GroupAdmin(TopicAdmin):
         """
         if offset < 0:
             raise UsageError(f"an offset cannot be negative, as {offset} is")
-        if len(reason) > MAX_PAUSE_REASON:
-            raise UsageError(f"a reason can have at most {MAX_PAUSE_REASON} characters, not {len(reason)}")
+        check_reason(reason)
         tp, group_id = TopicPartition(*partition), id_bytes("group", group)
 
         async def send(connection: Connection, refs: list[LeaderRef]) -> list[CancelJobResult]:

@@ -11,6 +11,7 @@ from flyq.client.arguments import checked_methods, to_ms
 from flyq.client.settings import id_bytes
 from flyq.model.errors import UsageError
 from flyq.model.ids import TopicPartition
+from flyq.model.inputs.reasons import check_reason
 from flyq.model.limits import MAX_PAUSE_MS
 from flyq.model.messages.pause import PauseGroupRequest, PauseInfo, ResumeGroupRequest, Scope
 from flyq.protocol import apis
@@ -53,8 +54,9 @@ class PauseAdmin(BaseAdmin):
             WrongGroupType: The group belongs to Kafka Streams or Kafka Connect.
             InvalidRequest: The reason is empty, a broker is too old, or the group's position in a partition is unknown.
             MetadataConflict: Someone resumed or paused the group again during the wait.
-            UsageError: `topics` is empty, or `duration_ms` is out of range.
+            UsageError: `topics` is empty, or `reason` or `duration_ms` is invalid.
         """
+        check_reason(reason)
         duration = 0 if duration_ms is None else to_ms(duration_ms)
         if duration_ms is not None and not 0 < duration <= MAX_PAUSE_MS:
             raise UsageError("the duration of a pause must be from 1 ms to 10 years; omit it for no deadline")
@@ -92,6 +94,7 @@ class PauseAdmin(BaseAdmin):
             InvalidRequest: A broker is too old.
             UsageError: `topics` is empty.
         """
+        check_reason(reason)
         timeout_ms = to_ms(timeout_ms)
         request = ResumeGroupRequest(id_bytes("group", group), _scope(topics), reason, timeout_ms, dry_run)
         return (await self._executor.write_operator_action(apis.RESUME_GROUP, request, timeout_ms)).changed

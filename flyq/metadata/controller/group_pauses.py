@@ -18,19 +18,18 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import PartitionDraft
 from flyq.metadata.controller.group_membership import groups_of
+from flyq.metadata.controller.operator_actions import check_operator_action
 from flyq.metadata.image.group_image import NO_GROUP, GroupState, OffsetEntry
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.paused_partitions import holders, is_key_paused
 from flyq.model.errors import (
     GroupFull,
     GroupHasMembers,
-    InvalidRequest,
     UnknownGroup,
     UnknownPartition,
     UnknownTopic,
     WrongGroupType,
 )
-from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
 from flyq.model.ids import KAFKA_MEMBER, START_MEMBER, PartitionId
 from flyq.model.limits import MAX_GROUP_PAUSES
 from flyq.model.messages.pause import Pause, Scope
@@ -38,8 +37,7 @@ from flyq.model.names import group_text
 
 
 def _open(image: MetadataImage, index: int, group_id: bytes) -> tuple[PartitionDraft, GroupState]:
-    if image.feature_level < OPERATOR_ACTIONS_LEVEL:
-        raise InvalidRequest(f"pausing a group needs feature level {OPERATOR_ACTIONS_LEVEL}; upgrade all brokers")
+    check_operator_action(image, "pausing a group")
     draft = PartitionDraft(groups_of(image).partition_of(group_id), index)
     group = draft.stored(group_id)
     if group is NO_GROUP:

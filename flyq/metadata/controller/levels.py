@@ -8,7 +8,6 @@ from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_com
 from flyq.metadata.controller.controller import handle
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.replay import replay_all
-from flyq.model.errors import InvalidRequest
 from flyq.model.feature_levels import BASE_LEVEL, HIGHEST_LEVEL
 
 
@@ -24,15 +23,6 @@ def next_level(image: MetadataImage) -> int | None:
 def level_command(image: MetadataImage, level: int) -> Command | None:
     """Return the command that raises the feature level, or None if `level` is active or a broker is too old for it."""
     return SetFeatureLevel(level) if image.feature_level < level and image.supports(level) else None
-
-
-def require_level(image: MetadataImage, level: int, action: str) -> None:
-    """Raise `InvalidRequest` if the level is not active, naming the action and the brokers that are too old for it."""
-    if image.feature_level >= level:
-        return
-    older = ", ".join(str(broker_id) for broker_id in image.brokers_below(level))
-    step = f"upgrade every broker first (not upgraded: {older})" if older else "it is being activated, so retry"
-    raise InvalidRequest(f"{action} needs feature level {level}, and the cluster has {image.feature_level}; {step}")
 
 
 def at_level(image: MetadataImage, level: int) -> MetadataImage:

@@ -14,7 +14,7 @@ from flyq.groups.pauses.resets import is_ready, paused_scope, plan_reset, timeou
 from flyq.groups.pauses.status import pause_info, pause_infos, without_offset
 from flyq.metadata.commands.group_commands import EndPause, PauseGroup, ResumeGroup
 from flyq.metadata.controller.controller import handle
-from flyq.metadata.controller.levels import require_level
+from flyq.metadata.controller.operator_actions import check_operator_action
 from flyq.metadata.image.group_image import NO_GROUP, GroupState
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.paused_partitions import is_key_paused
@@ -27,8 +27,8 @@ from flyq.model.errors import (
     NotCoordinator,
     OffsetConflict,
 )
-from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
 from flyq.model.ids import TopicPartition
+from flyq.model.inputs.reasons import check_reason
 from flyq.model.messages.offset import ResetOffsetsRequest, ResetOffsetsResponse
 from flyq.model.messages.pause import (
     PauseGroupRequest,
@@ -166,13 +166,12 @@ class PauseHandlers:
         action: str,
     ) -> tuple[MetadataImage, dict[str, int]]:
         """Commit the command, or try it in a dry run. Return the metadata after it, and its result."""
-        if not message.reason.isprintable():
-            raise InvalidRequest("a reason must be one line of printable text")
+        check_reason(message.reason, InvalidRequest)
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         await self._directory.groups()
         await self._proposer.refresh(deadline)
         image = self._context.image()
-        require_level(image, OPERATOR_ACTIONS_LEVEL, action)
+        check_operator_action(image, action)
         if not message.dry_run:
             result = await self._proposer.propose(command, deadline=deadline)
             return self._context.image(), result

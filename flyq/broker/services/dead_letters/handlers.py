@@ -15,10 +15,10 @@ from flyq.broker.services.dead_letters.routing import Router
 from flyq.broker.services.dead_letters.settling import Requester, Settler
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.host.concurrency.client_queue import ClientQueue
-from flyq.metadata.controller.levels import require_level
+from flyq.metadata.controller.operator_actions import check_operator_action
 from flyq.metadata.image.image import TopicState
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownTopic
-from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
+from flyq.model.inputs.reasons import check_reason
 from flyq.model.messages import dead_letters as dl
 from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest
 from flyq.model.security import DEAD_LETTER_WRITER, ResourceKind
@@ -54,7 +54,7 @@ class DeadLetterHandlers:
         message, peer = request.message, request.peer
         _check(message, len(request.payload))
         await self._cluster.consensus.barrier()
-        require_level(self._cluster.image(), OPERATOR_ACTIONS_LEVEL, "settling dead letters")
+        check_operator_action(self._cluster.image(), "settling dead letters")
         turns = self._turns.setdefault(message.topic, ClientQueue("replays and discards of the topic"))
         async with turns.turn(peer), self._settling.turn(peer):
             result = await self._settler(request).run()
@@ -122,5 +122,4 @@ def _check(request: dl.SettleDeadLettersRequest, value_bytes: int) -> None:
         raise InvalidRequest("letters cannot be replayed to the dead-letter topic itself")
     if request.to is not None and request.groups == "failed":
         raise InvalidRequest("a replay to another topic cannot be for the failed groups, which may not read it")
-    if not request.reason.isprintable():
-        raise InvalidRequest("the reason must be one line of printable text")
+    check_reason(request.reason, InvalidRequest)

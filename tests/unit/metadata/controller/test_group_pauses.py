@@ -28,7 +28,6 @@ from flyq.metadata.commands.group_commands import (
     StoreStarts,
 )
 from flyq.metadata.controller.kafka_groups import check_transaction_after_reset
-from flyq.metadata.controller.levels import require_level
 from flyq.metadata.image.consumer_protocol import decode_assignment, encode_assignment, without_partitions
 from flyq.metadata.image.group_image import total_group_cost
 from flyq.metadata.image.paused_partitions import holders
@@ -163,9 +162,8 @@ def test_the_number_of_pauses_is_limited(cluster):
 def test_an_older_broker_is_named():
     cluster = Cluster()
     cluster.ok(replace(register(2, 2), level=OPERATOR_ACTIONS_LEVEL))
-    cluster.refused(PauseGroup(G, 1), InvalidRequest)
-    with pytest.raises(InvalidRequest, match=r"pausing needs feature level 14.*not upgraded: 1, 3"):
-        require_level(cluster.image, OPERATOR_ACTIONS_LEVEL, "pausing")
+    message = cluster.refused(PauseGroup(G, 1), InvalidRequest)
+    assert message == "pausing a group needs feature level 14; upgrade every broker first (not upgraded: 1, 3)"
 
 
 @pytest.mark.parametrize("program", [{"protocol": b"stream"}, {"protocol_type": b"connect"}])
