@@ -25,9 +25,9 @@ async def test_responses_match_those_recorded_from_kafka(scenario: str, tmp_path
 
 
 def test_the_manual_lists_every_accepted_difference() -> None:
-    pages = "".join((ROOT / "docs" / part / "kafka.md").read_text() for part in ("reference", "internals/details"))
+    page = (ROOT / "docs/reference/kafka.md").read_text()
     areas = {difference.area for scenario in SCENARIOS for difference in load_differences(scenario).values()}
-    assert areas and not [area for area in areas if f"\n- **{area}.** " not in pages]
+    assert areas and not [area for area in areas if f"\n- **{area}.** " not in page]
 
 
 def test_only_the_listed_result_is_accepted() -> None:
