@@ -98,9 +98,10 @@ def _needs_start_offsets(image: MetadataImage, group: GroupState, topic: TopicSt
     """Whether the group has an offset in the topic that a Kafka client did not commit.
 
     Groups of Kafka clients get no start offsets, because they expect `auto.offset.reset` to decide where they start.
+    A paused one does get them: at `latest`, it would skip all that a new partition receives until the resume (O12).
     """
     # Each offset is stored with its committer's member id. `KAFKA_MEMBERS` are the reserved ids of Kafka clients.
-    ignored = KAFKA_MEMBERS if image.feature_level >= KAFKA_LEVEL else ()
+    ignored = KAFKA_MEMBERS if image.feature_level >= KAFKA_LEVEL and not group.pauses else ()
     return any(key[0] == topic.topic_id and entry.member not in ignored for key, entry in group.offsets.items())
 
 

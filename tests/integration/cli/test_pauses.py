@@ -11,7 +11,7 @@ import pytest
 from flyq import Retry, connect, sync
 from flyq.health.codes import GROUP_PAUSED
 from flyq.host.ports import free_ports
-from tests.support.commands import environment, start
+from tests.support.commands import environment, read_line, start
 from tests.support.waiting import block_until, until
 
 pytestmark = pytest.mark.slow
@@ -245,3 +245,22 @@ async def test_a_failing_record_waits_for_the_resume_instead_of_using_its_attemp
             await client.admin.resume_group(topic)
             await until(lambda: calls == [0, 0], "the record is handled")
             run.cancel()
+
+
+def test_a_pause_of_a_topic_that_the_group_does_not_read_warns(service, flyq):
+    other = f"{service.topic}-other"
+    assert flyq("admin", "topics", "create", other).code == 0
+    assert service.command("reset-offsets", service.topic, "--to-earliest", "--yes").code == 0
+    assert "warning" not in service.command("pause", service.topic, "--reason", "x").err
+    for options in (("--dry-run",), ()):
+        paused = service.command("pause", service.topic, other, "--reason", "x", *options)
+        assert (paused.code, f"warning: the group does not read {other}," in paused.err) == (0, True), paused
+
+
+def test_consume_says_why_a_paused_group_gets_nothing(service, address, spawn):
+    service.send("a")
+    assert service.command("pause", "--reason", "provider down").code == 0
+    command = spawn("consume", service.topic, "-g", service.group, "-e", "--no-commit", "-b", address)
+    assert b"paused the whole group: provider down" in read_line(command.stderr)
+    assert service.command("resume").code == 0
+    assert (command.communicate(timeout=60)[0], command.returncode) == (b"a\n", 0)

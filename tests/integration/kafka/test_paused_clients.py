@@ -13,6 +13,7 @@ from flyq.metadata.image.consumer_protocol import encode_assignment, encode_subs
 from flyq.model.errors import GroupHasMembers, InvalidRequest, WrongGroupType
 from tests.kafka_compat.incident import PYTHON_CLIENTS, running_groups
 from tests.support.clusters.cluster import TIMEOUT
+from tests.support.commands import start
 from tests.support.kafka.listener import kafka_broker, raw_client
 
 
@@ -136,3 +137,23 @@ async def test_the_commit_of_a_record_from_before_the_reset_does_not_undo_it(cli
             await asyncio.to_thread(consumer.commit, record, asynchronous=False)
         await client.admin.resume_group("g")
         assert (await next_record(consumer)).offset() == 0
+
+
+@pytest.mark.slow
+async def test_a_skip_warns_that_a_kafka_client_may_have_committed_its_record(tmp_path):
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        await send(client, 3)
+        await client.admin.reset_group_offsets("g", {flyq.TopicPartition("t", 0): 1})
+
+        async def warns(*options):
+            command = start("admin", "groups", "reset-offsets", "g", *options, "--dry-run", "-b", broker.address)
+            err = (await asyncio.to_thread(command.communicate))[1]
+            assert command.returncode == 0, err
+            return b"--to-offset" in err
+
+        assert not await warns("--shift-by", "1")
+        async with raw_client(broker.kafka_address) as raw:
+            await join(raw, "range")
+            assert await warns("--shift-by", "1")
+            assert not await warns("--shift-by", "-1")

@@ -131,7 +131,18 @@ async def plan_reset(
         except FlyqError as failure:
             moves, error = [], failure
         plans.append(GroupPlan(group, moves, error, len(infos[group].members)))
+        if moves and reset_target.kind is ResetKind.SHIFT and reset_target.value > 0:
+            _warn_of_kafka_commits(group, infos[group])
     return plans
+
+
+def _warn_of_kafka_commits(group: bytes, info: GroupInfo) -> None:
+    """By default, librdkafka commits a record while its handler still runs, so a shift would skip the next one."""
+    if not info.share and any(info.classic is not None or member.subscription is not None for member in info.members):
+        note(
+            f"flyq: warning: {id_text(group)} has Kafka clients, which may have committed the record that they are "
+            "handling; to skip that record, use --to-offset with its offset plus 1"
+        )
 
 
 async def plan_from_file(

@@ -13,6 +13,7 @@ from flyq.cli.common.results import Results
 from flyq.model.errors import RequestTimedOut, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.inputs.typed_names import group_bytes, id_text
+from flyq.model.reports.limits import abbreviate
 from flyq.model.reports.pauses import pause_document, pause_text, progress_text
 from flyq.program.exit_codes import EXIT_CODES
 
@@ -65,8 +66,18 @@ async def pause(
     results.add(id_text(group), "would be paused" if dry_run else found.state, error, **details)
     if not dry_run:
         note(f"flyq: {pause_text(found)}")
+    if topics:
+        await _warn_of_unread_topics(client, group, topics)
     note(f"flyq: {SELF_ASSIGNED_NOTE}")
     return results.finish(form)
+
+
+async def _warn_of_unread_topics(client: AdminClient, group: bytes, topics: Sequence[str]) -> None:
+    """A pause of the wrong topic is complete at once, while the handlers keep running."""
+    [described] = (await client.admin.describe_groups([group], raise_errors=False)).values()
+    read = {tp.topic for tp in described.offsets}.union(*(member.topics for member in described.members))
+    if described.error is None and (unread := [topic for topic in topics if topic not in read]):
+        note(f"flyq: warning: the group does not read {abbreviate(unread)}, so pausing that stops no handler")
 
 
 @click.command(epilog=EXIT_CODES)

@@ -269,3 +269,21 @@ def test_a_filtered_assignment_keeps_its_version_and_user_data():
     filtered = without_partitions(assignment, lambda topic, number: number == 0)
     assert (filtered[:2], decode_assignment(filtered), filtered[-6:]) == (b"\0\3", {"t": (1,)}, user_data)
     assert without_partitions(b"junk", lambda topic, number: True) == b"junk"
+
+
+@pytest.mark.parametrize("paused", [True, False])
+def test_a_paused_kafka_group_starts_at_zero_in_new_partitions(cluster, paused):
+    """At `latest`, it would otherwise skip all that they receive until the resume."""
+    cluster.classic(1, [0])
+    assert cluster.kafka_commit(1) == OK_CODE
+    if paused:
+        cluster.pause()
+
+    def offsets():
+        return {key[1]: entry.offset for key, entry in cluster.group().offsets.items()}
+
+    cluster.ok(AddPartitions(TOPIC, 5, 4))
+    assert offsets() == ({0: 9, 4: 0} if paused else {0: 9})
+    cluster.ok(DeleteTopic(TOPIC, 50))
+    cluster.ok(CreateTopic("t", 2, 1))
+    assert offsets() == ({0: 0, 1: 0} if paused else {})
