@@ -91,7 +91,8 @@ def _summary(
     letters: Sequence[ListedLetter], unread: Mapping[int, int], query: Mapping[str, str], limit: int, now_ms: int
 ) -> dict[str, Any]:
     """An empty filter selects the letters without a name, an error or a message."""
-    filters = {field: query[field] for field in ("name", "error_type", "message") if field in query}
+    given = {"name": query.get("name"), "error_type": query.get("error_type"), "message": query.get("message")}
+    filters = {field: text for field, text in given.items() if text is not None}
     matching = [it for it in letters if all((getattr(it, field) or "") == text for field, text in filters.items())]
     page, ends = first_page(matching, unread, limit)
     return summarize(letters, now_ms) | {

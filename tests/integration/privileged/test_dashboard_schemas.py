@@ -128,7 +128,7 @@ async def check_records(browser, home, tmp_path):
 
     await visit(browser, f"{home}dead-letters/dead?record=0:0", "orders-value, version 1")
     await shows(browser, '{"customer":"Müller <img src=x>"}', ".letters")
-    await browser.press("/")
+    await browser.evaluate("document.querySelector('input[aria-label$=values]').focus()")
     await browser.type('"customer": "ann"')  # as the record's panel shows it
     await browser.press("Enter")
     await shows(browser, "1 record (end of results)")
