@@ -9,6 +9,8 @@ The site has two navigations: the users' manual, and the book for contributors. 
 from __future__ import annotations
 
 import re
+import sys
+from pathlib import Path
 from typing import Any
 
 from sphinx import addnodes
@@ -17,6 +19,10 @@ from sphinx.environment import BuildEnvironment
 from sphinx.environment.adapters.toctree import TocTree
 
 from flyq.version import __version__
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from tools.built_pages import built
 
 project = "FlyQ"
 release = __version__
@@ -60,6 +66,11 @@ html_show_copyright = False
 CONTENTS = re.compile(r"^<!-- contents(?:: (.+))? -->\n\n((?:.+\n)+)", re.MULTILINE)
 ENTRY = re.compile(r"^[-|] \[([^]]+)\]\(([^)#]+)\.md\)", re.MULTILINE)
 COMMAND_HEADING = re.compile(r"^#+ (flyq [a-z0-9 -]+)$", re.MULTILINE)
+
+
+def add_generated_text(app: Sphinx, page: str, source: list[str]) -> None:
+    """Insert the help of commands and the protocol's messages."""
+    source[0] = built(f"{page}.md", source[0])
 
 
 def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
@@ -122,6 +133,7 @@ def hide_exception_signature(app: Sphinx, kind: str, *_: object) -> tuple[str, N
 
 
 def setup(app: Sphinx) -> dict[str, Any]:
+    app.connect("source-read", add_generated_text)
     app.connect("source-read", add_navigation)
     app.connect("source-read", index_commands)
     app.connect("env-updated", separate_contributors_book)

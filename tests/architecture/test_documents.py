@@ -19,8 +19,11 @@ from flyq.storage.segment.index_strategy import INDEX_STRATEGIES
 from flyq.storage.segment.retention import RETENTION_STRATEGIES
 from flyq.storage.segment.segment import DELETED_SUFFIX, SEGMENT_SUFFIXES
 from flyq.storage.segment.torn_tail import SAVED_TAIL_SUFFIX
+from tests.support.manual.links import built_page
 from tools import json_fields
-from tools.write_docs import FILES, PARTS, command_help, commands, contexts, replaced
+from tools.built_pages import MESSAGES, built
+from tools.command_pages import command_help, commands, contexts
+from tools.write_docs import FILES, PARTS, replaced
 
 pytestmark = pytest.mark.interpreted
 
@@ -46,8 +49,26 @@ def test_every_command_is_documented() -> None:
     names = [command.name for command in commands()]
     assert len(names) > 30
     pages = [ROOT / "docs/reference/cli.md", *(ROOT / "docs/reference/cli").glob("*.md")]
-    text = "".join(page.read_text() for page in pages)
+    text = "".join(built_page(str(page.relative_to(ROOT))) for page in pages)
     assert sorted(["flyq", *re.findall(r"^#+ (flyq [a-z0-9 -]+)$", text, re.MULTILINE)]) == sorted(names)
+
+
+def test_a_built_page_keeps_its_notes_and_gains_the_generated_text() -> None:
+    page = built_page("docs/reference/cli/produce.md")
+    assert page.index("Record formats") < page.index("--create-topic") < page.index("## Continuing a load")
+    section = built(MESSAGES, "# Title\n\n## 10 delete_records\n\nA note.\n").partition("## 10 delete_records\n")[2]
+    assert section.startswith("\nA note.\n\n**Request: DeleteRecordsRequest**\n\nAdvances log start offsets.")
+    assert "| `partitions` | `[DeleteRecordsPartition]` | required | length 0 to 2,000 |" in section
+    assert "| `before_offset` | `int` | `-1` | at least -1 |" in section
+
+
+@pytest.mark.parametrize(
+    ("path", "source", "error"),
+    [(MESSAGES, "# Title\n\n## 10 trim\n", "no API: 10 trim"), ("docs/reference/cli/top.md", "# flyq top\n", "lacks")],
+)
+def test_a_page_that_cannot_be_completed_fails_the_build(path: str, source: str, error: str) -> None:
+    with pytest.raises(ValueError, match=error):
+        built(path, source)
 
 
 def test_exactly_the_commands_that_print_json_have_their_fields_listed() -> None:
@@ -88,7 +109,7 @@ def test_an_option_counts_as_common_only_with_the_same_meaning() -> None:
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
 def test_link_targets_exist(document: Path) -> None:
-    for target in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", document.read_text()):
+    for target in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", built_page(str(document.relative_to(ROOT)))):
         assert (document.parent / target).exists(), f"{document.name} links to {target}"
 
 

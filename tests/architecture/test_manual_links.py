@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.support.commands import CHECKOUT
-from tests.support.manual.links import SHIPPED, links_in, resolves
+from tests.support.manual.links import SHIPPED, built_page, links_in, resolves
 
 pytestmark = pytest.mark.interpreted
 
@@ -24,7 +24,7 @@ def test_the_links_in_messages_alerts_and_docstrings_lead_somewhere():
 def test_the_links_between_pages_lead_to_a_heading():
     broken = []
     for page in [*CHECKOUT.glob("*.md"), *CHECKOUT.glob("*/README.md"), *CHECKOUT.glob("docs/**/*.md")]:
-        for path, anchor in re.findall(r"\]\(([^)#:]*\.md|)#([^)]+)\)", page.read_text()):
+        for path, anchor in re.findall(r"\]\(([^)#:]*\.md|)#([^)]+)\)", built_page(str(page.relative_to(CHECKOUT)))):
             target = os.path.relpath(page.parent / path if path else page, CHECKOUT)
             if not resolves(f"{target}#{anchor}"):
                 broken.append(f"{page.relative_to(CHECKOUT)}: {path}#{anchor}")

@@ -5,6 +5,7 @@ import re
 from collections import Counter
 
 from tests.support.commands import CHECKOUT
+from tools.built_pages import built
 
 SHIPPED = ("flyq", "deploy")
 LINK = r"(?:docs/)?(?:(?:guides|operations|reference|internals)/[a-z/-]+\.md)|docs/[a-z/-]+\.md"
@@ -17,9 +18,15 @@ def links_in(text: str) -> set[str]:
 
 
 @functools.cache
+def built_page(page: str) -> str:
+    """Return a page with the text that `make docs` adds to it."""
+    return built(page, (CHECKOUT / page).read_text())
+
+
+@functools.cache
 def anchors(page: str) -> set[str]:
     """Return the anchors of a page's headings, as GitHub derives them."""
-    prose = re.sub(r"(?ms)^ *```.*?^ *```", "", (CHECKOUT / page).read_text())
+    prose = re.sub(r"(?ms)^ *```.*?^ *```", "", built_page(page))
     titles = [re.sub(r"\]\([^)]*\)", "", title) for title in re.findall(r"(?m)^#+ (.+)$", prose)]
     slugs = Counter(re.sub(r"[^\w -]", "", title.strip().lower()).replace(" ", "-") for title in titles)
     return {f"{slug}-{number}" if number else slug for slug, count in slugs.items() for number in range(count)}

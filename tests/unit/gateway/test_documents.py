@@ -15,10 +15,10 @@ from flyq.model.errors import error_table
 from flyq.model.messages.core import Message
 from flyq.protocol.apis import APIS, Api
 from flyq.protocol.frame import FRAME_SIZE
+from tests.support.manual.links import built_page
 
 ROOT = Path(__file__).parents[3]
 PROTOCOL = (ROOT / "docs" / "reference" / "protocol.md").read_text()
-MESSAGES = (ROOT / "docs" / "reference" / "protocol-messages.md").read_text()
 HTTP = (ROOT / "docs" / "reference" / "http.md").read_text()
 
 
@@ -33,21 +33,15 @@ def structs(kind: Any, seen: dict[type, None]) -> dict[type, None]:
     return seen
 
 
-def message_section(api: Api) -> str:
-    start = MESSAGES.index(f"## {api.key} {api.name}\n")
-    return " ".join(MESSAGES[start:].partition("\n## ")[0].split())
-
-
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
 def test_every_api_and_field_is_described(api: Api) -> None:
-    own = message_section(api)
-    cited = [other for other in APIS.values() if re.search(rf"(?:[Aa]s in|as for|Like|an) \[?`?{other.name}\b", own)]
-    section = " ".join([own, *map(message_section, cited)])
-    section = section.replace("result fields", "error fields topic_id partition")
-    section = section.replace("error fields", "error message details")
+    page = built_page("docs/reference/protocol-messages.md")
+    section = page.partition(f"## {api.key} {api.name}\n")[2].partition("\n## ")[0]
+    assert f"**Request: {api.request.__name__}**" in section and f"**Response: {api.response.__name__}**" in section
     for kind in [*structs(api.request, {}), *structs(api.response, {})]:
+        tables = "".join(re.findall(rf"(?s)[* ]{kind.__name__}\*\*\n(.*?)(?:\n\*\*|\n## |$)", page))
         for field in msgspec.structs.fields(kind):
-            assert re.search(rf"\b{field.encode_name}\b", section), f"{api.name}: {kind.__name__}.{field.name}"
+            assert f"\n| `{field.encode_name}` | " in tables, f"{api.name}: {kind.__name__}.{field.name}"
 
 
 def test_every_error_that_is_sent_is_in_the_table() -> None:
