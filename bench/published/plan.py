@@ -163,7 +163,9 @@ _SMALL_CLIENTS = (
     _on_both("Delivery time to 20 groups, median", _fleet("follow-20-500", _ONE), "p50"),
 )
 _FEW_CLIENTS = (
-    _on_both("One producer", _fleet("produce-1", _ONE)),
+    _on_both(
+        "One producer", _fleet("produce-1", _ONE), headline="One producer, one record at a time (neither flushes)"
+    ),
     _with_defaults(
         "One producer (only FlyQ flushes)", "produce-1", "One producer, one record at a time (only FlyQ flushes)"
     ),

@@ -2,7 +2,7 @@
 
 A block-level copy on other hosts looks exactly like its original after a reboot. Such a cluster continues the backups,
 but those before its restart are *protected* until an operator passes `--take-over`. If the original makes another
-backup, the backups since that restart become a guest's. docs/internals/backup-ownership.md lists the cases.
+backup, the backups since that restart become a guest's. docs/reference/backup.md lists the cases.
 """
 
 from __future__ import annotations

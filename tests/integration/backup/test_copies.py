@@ -169,7 +169,7 @@ async def test_a_damaged_lineage_stops_no_backup_and_a_takeover_ends_the_protect
 
 # -- the manual's table of cases ------------------------------------------------------------------------------
 
-MANUAL = (Path(__file__).parents[3] / "docs/internals/backup-ownership.md").read_text()
+MANUAL = (Path(__file__).parents[3] / "docs/reference/backup.md").read_text()
 TABLE = MANUAL[MANUAL.index("| Case |") :].partition("\n\n")[0].splitlines()[2:]
 ROWS = [line.strip("| ").split(" | ") for line in TABLE]
 DISKS = {"Rescheduled pod": "claims", "Volume copy": "claims", "File copy": "files"}
