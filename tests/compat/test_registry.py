@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import aiohttp
@@ -11,20 +13,33 @@ import pytest
 from flyq import TopicPartition, codecs
 from flyq.model.messages.core import AlterTopicsRequest, TopicAlteration, TopicsResponse
 from flyq.protocol import apis
-from tests.compat.deployment import deploy, replace
+from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import CURRENT, Version
 from tests.support.clusters.cluster import Node, ProcessCluster
 from tests.support.registry import Registry, framed, record
 
 
+@contextlib.asynccontextmanager
+async def running(version: Version, directory: Path) -> AsyncIterator[ProcessCluster]:
+    """Run a cluster without security. One that has run only the current version cannot take an old broker."""
+    cluster = ProcessCluster(directory, shim=False)
+    try:
+        await start(version, *cluster.nodes.values())
+        await cluster.until(cluster._know_each_other, "every broker knows of every other")
+        yield cluster
+    finally:
+        print(cluster.logs())  # pytest shows this if the test fails
+        await cluster.close()
+
+
 @pytest.mark.slow
-async def test_a_write_that_an_old_leader_accepted_stops_registrations(oldest: Version, tmp_path: Path) -> None:
-    async with ProcessCluster(tmp_path / "cluster", shim=False) as cluster:
+async def test_a_write_that_an_old_leader_accepted_stops_registrations(oldest, previous, tmp_path):
+    async with running(previous, tmp_path / "cluster") as cluster:
         first = await Registry(cluster.nodes[1].address).register("ours", record("ours"))
         old = await cluster.leader("_schemas")
         registry, client = Registry(cluster.others(old)[0].address), await cluster.client()
         await replace(cluster, oldest, old)
-        await cluster.in_sync()
+        await replace(cluster, CURRENT, *cluster.others(old))
         await client.admin.elect_leaders([TopicPartition("_schemas", 0)])
         await cluster.leader("_schemas", excluding=cluster.others(old))
 
@@ -43,15 +58,16 @@ async def test_a_write_that_an_old_leader_accepted_stops_registrations(oldest: V
 
 
 @pytest.mark.heavy
-async def test_an_old_broker_neither_validates_nor_hides_records(oldest: Version, tmp_path: Path, caplog) -> None:
-    async with ProcessCluster(tmp_path / "cluster", shim=False) as cluster:
+async def test_an_old_broker_neither_validates_nor_hides_records(oldest, previous, tmp_path, caplog):
+    async with running(previous, tmp_path / "cluster") as cluster:
         value = framed(await Registry(cluster.nodes[1].address).register("t-value", record("a")))
         new = await cluster.leader("_schemas")
         client = await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": 3, "configs": {"index.secondary": "json:a"}}})
         old = cluster.others(new)[0]
         await replace(cluster, oldest, old)
-        await cluster.in_sync()
+        await replace(cluster, CURRENT, *cluster.others(old))
+        await client.admin.elect_leaders([TopicPartition("_schemas", 0)])
         await client.admin.elect_leaders([TopicPartition("t", number) for number in range(3)])
         await cluster.until(lambda: _leads(cluster, old), "the old broker leads")
         async with client.producer() as producer:

@@ -83,7 +83,8 @@ def fetch(call: Call, reader: Reader) -> Result:
         max_wait_ms = min_bytes = 0
     request = m.KafkaFetchRequest(
         wanted, max_wait_ms, min_bytes, max_bytes if max_bytes > 0 else 1, False, _FORMATS, isolation_level == 0,
-        session_id, epoch, forget, rack, by_name, version != _KAFKA_GO_VERSION or epoch != m.NO_SESSION,
+        session_id, epoch, forget, rack,
+        by_name=by_name, takes_empty_batch=version != _KAFKA_GO_VERSION or epoch != m.NO_SESSION,
     )  # fmt: skip
     try:
         result = call.execute(request)

@@ -7,6 +7,7 @@ from typing import Any
 
 from fastcrc.crc32 import iscsi as crc32c
 
+from flyq.broker.services.dead_letters import reading
 from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.checks.validation import check_produced
@@ -97,6 +98,13 @@ def _filtered(data: bytes) -> None:
     first_timestamp(filtered, header.base_offset)
 
 
+def _letters(data: bytes) -> None:
+    """Read a batch as the broker does to settle dead letters."""
+    header = check_batch(data, 0, len(data))
+    if header.record_count and plain_size(header.codec, data[HEADER_SIZE : header.size]) < 1 << 20:
+        reading.decode_records(data[: header.size], range(header.base_offset, header.next_offset), list)
+
+
 _BODY = encode_body([0, 1], [b"k", None], [b"a", None], [(("h", b"v"),), None], [0, 4])
 _BODIES = CBOR._replace(offset=HEADER_SIZE)
 
@@ -104,6 +112,7 @@ TARGETS = (
     Target("batch", _batch, batches(), seal=seal_batches, tree=_BODIES),
     Target("produced", _produced, _client_batches([b"a", b"b", b"c"]), seal=seal_batches, tree=_BODIES),
     Target("filtered", _filtered, batches(), seal=seal_batches, tree=_BODIES),
+    Target("letters", _letters, batches(), seal=seal_batches, tree=_BODIES),
     Target("headers", _headers, batches(), seal=seal_batches),
     Target("body", _body, [b"\0\0\0\2" + _BODY], tree=CBOR._replace(offset=4)),
     Target("inflate", _inflate, [bytes([codec]) + compress(codec, b"abc" * 100) for codec in range(5)]),

@@ -61,7 +61,8 @@ def _respond(request: Request) -> Reply:
         return Reply(SchemasResponse(), [b"[]"])
     response = copy(_example_response(request.api.response))
     if hasattr(response, "next_page"):
-        response.next_page = _next_page(response.next_page, last=bool(cast(Any, message).after))
+        position = message.before if request.api is apis.DEAD_LETTER_HISTORY else cast(Any, message).after
+        response.next_page = _next_page(response.next_page, last=bool(position))
     return Reply(response)
 
 
@@ -80,8 +81,10 @@ def _without_errors(value: Any) -> Any:
     return type(value)(**fields | ({"error": 0} if isinstance(value, m.Result) else {}))
 
 
-def _next_page(page: str | list[Any], *, last: bool) -> str | list[Any] | None:
+def _next_page(page: str | int | list[Any], *, last: bool) -> str | int | list[Any] | None:
     """Every listing has two pages."""
+    if isinstance(page, int):
+        return None if last else 1
     if isinstance(page, str):
         return "" if last else page
     return None if last else ["t", 1]
@@ -271,6 +274,17 @@ def _form(body: bytes, *headers: str) -> bytes:
     return f"POST /login{_HEAD}{head}\r\n\r\n".encode() + body
 
 
+def _settle(body: bytes) -> bytes:
+    head = f"Content-Type: application/json\r\nContent-Length: {len(body)}"
+    return f"POST /v1/dead-letters/t/settle{_HEAD}{head}\r\n\r\n".encode() + body
+
+
+_SETTLEMENTS = [
+    _settle(b'{"action": "discard", "ids": ["0:1"], "reason": "a test", "dry_run": true}'),
+    _settle(b'{"action": "replay", "ids": ["0:1"], "value": {"a": 1.50}, "to": "u"}'),
+]
+
+
 def _logins() -> list[bytes]:
     """Return requests that log in by form, cookie and token."""
     token = token_text("ab" * 8, _SECRET)
@@ -290,7 +304,7 @@ TARGETS = (
     Target(
         "http",
         lambda data: _port().serve(data),
-        [*_REQUESTS, _REQUESTS[0] + _REQUESTS[5], _UPGRADE, *_logins()],
+        [*_REQUESTS, _REQUESTS[0] + _REQUESTS[5], _UPGRADE, *_logins(), *_SETTLEMENTS],
         allowed=(),
     ),
 )

@@ -114,10 +114,10 @@ def test_outages_have_their_own_backoff_and_a_decoder_uses_its_attempts_first():
     ("has_room", "limit", "state"), [(True, None, WAITING), (False, None, QUEUED), (True, 1, QUEUED)]
 )
 async def test_a_backoff_keeps_its_slot_and_ends_at_a_revocation_only_in_an_outage(is_outage, has_room, limit, state):
-    runner = Mock(_rate_limit=limit, _sleep=AsyncMock(), _wait_unless_revoked=AsyncMock())
+    runner = Mock(_rate_limit=limit, _wait_unless_withheld=AsyncMock(), _wait_unless_revoked=AsyncMock())
     runner._has_room.return_value = has_room
     assert await Runner._wait_for_retry(runner, item_of(RECORDS), 1, is_requested=False, is_outage=is_outage) is state
-    assert (runner._wait_unless_revoked.called, runner._sleep.called) == (is_outage, not is_outage)
+    assert (runner._wait_unless_revoked.called, runner._wait_unless_withheld.called) == (is_outage, not is_outage)
     assert not runner._release.called
 
 

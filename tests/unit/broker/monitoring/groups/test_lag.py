@@ -273,6 +273,7 @@ async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatc
         "flyq_group_metrics_left_out": 1, "flyq_queue_unscheduled_retention_ratio": 0,
         "flyq_consumer_group_wait_seconds": 0, "flyq_consumer_group_usage": 0, "flyq_consumer_group_catching_up": 0,
         "flyq_consumer_group_retention_ratio": 5, "flyq_consumer_group_missed_records": 5,
+        "flyq_consumer_group_paused": 0,
     }  # fmt: skip
     assert samples(metrics(lag).snapshots(), "flyq_group_metrics_left_out") == {("lag_seconds",): 3, ("groups",): 3}
 
