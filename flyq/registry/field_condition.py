@@ -11,7 +11,6 @@ import msgspec
 
 from flyq.model.errors import UsageError
 from flyq.registry.copies import FIELDS, is_same_value
-from flyq.registry.writing import key_texts
 from flyq.schema import json_text
 
 Speller = Callable[[bytes], bytes | None]
@@ -38,7 +37,7 @@ class FieldCondition:
             raise UsageError(f"a field is searched as PATH=VALUE, such as customer.id=7, not {text[:100]!r}")
         self.names = (self._path.pop(0),) if self._path[0] in FIELDS and self._path[1:] else FIELDS
         self._wanted: list[Any] = []
-        for each in key_texts(typed.strip().encode("utf-8", "surrogateescape")):
+        for each in json_text.key_texts(typed.strip().encode("utf-8", "surrogateescape")):
             with suppress(*_NOT_JSON):
                 self._wanted.append(json_text.decode_exactly(each))
         self._spellings: dict[tuple[Speller, type], list[Any]] = {}

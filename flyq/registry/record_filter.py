@@ -11,7 +11,7 @@ from flyq.records.decoding.slices import full_bytes
 from flyq.records.text_search import contains, field_equals, is_binary, is_literal, starts_like_json
 from flyq.registry.copies import is_key
 from flyq.registry.field_condition import FieldCondition, Speller
-from flyq.registry.writing import key_texts
+from flyq.schema.json_text import key_texts
 
 MAX_DECODED_BYTES = MIB
 

@@ -17,6 +17,7 @@ from flyq.registry.copies import NO_NOTE, Note, fingerprint, is_same_json
 from flyq.registry.records import Version
 from flyq.schema import framing
 from flyq.schema.definition import Definition, SchemaType
+from flyq.schema.json_text import key_texts
 
 SCHEMA, RAW = "schema", "raw"
 CODECS = (SCHEMA, RAW)
@@ -62,17 +63,6 @@ def schema_of(catalog: Catalog, schema_id: int) -> Schema:
     if (schema := catalog.schema(framing.prefix(schema_id))) is None:
         raise UsageError(f"schema {schema_id} has just been deleted")
     return schema
-
-
-def key_texts(key: bytes) -> list[bytes]:
-    """Return the JSON that a typed key can stand for, in order. A string needs no quotes."""
-    texts = []
-    with suppress(msgspec.DecodeError, RecursionError):
-        msgspec.json.decode(key, type=msgspec.Raw)
-        texts.append(key)
-    with suppress(UnicodeDecodeError):
-        texts.append(msgspec.json.encode(key.decode()))
-    return texts or [key]
 
 
 def encode_key(catalog: Catalog, schema: Schema, key: bytes) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
@@ -45,3 +46,14 @@ def text_size(document: Any) -> int:
         elif isinstance(value, list):
             pending += value
     return size
+
+
+def key_texts(key: bytes) -> list[bytes]:
+    """Return the JSON that a typed key can stand for, in order. A string needs no quotes."""
+    texts = []
+    with suppress(msgspec.DecodeError, RecursionError):
+        msgspec.json.decode(key, type=msgspec.Raw)
+        texts.append(key)
+    with suppress(UnicodeDecodeError):
+        texts.append(msgspec.json.encode(key.decode()))
+    return texts or [key]

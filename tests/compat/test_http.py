@@ -20,6 +20,7 @@ from tests.support.groups.share_members import ShareMember
 pytestmark = pytest.mark.slow
 
 ARGUMENTS = {
+    "dead-letters/{name}": "dead-letters/orders.dead",
     "{name}": "orders",
     "{group:[^/]+}": "billing",
     "billing/jobs": "g/jobs",
@@ -60,6 +61,10 @@ async def test_fields_and_series_remain(previous: Version, tmp_path: Path) -> No
         client = await cluster.client()
         async with client.producer(transactional_id="transfers") as producer, producer.transaction():
             await producer.send("orders", b"{}", key=b"k1")
+        async with client.producer() as producer:
+            await client.admin.create_topics(["orders.dead"])
+            failure = {"flyq-topic": b"orders", "flyq-group": b"billing", "flyq-error": b"ValueError: no price"}
+            await producer.send("orders.dead", b"{}", key=b"k1", headers=list(failure.items()))
         # Some series exist only after activity, so both versions are observed after a restart.
         await replace(cluster, previous, cluster.nodes[1])
         admin = (await cluster.client()).admin

@@ -38,8 +38,8 @@ async def test_a_write_that_an_old_leader_accepted_stops_registrations(oldest, p
         first = await Registry(cluster.nodes[1].address).register("ours", record("ours"))
         old = await cluster.leader("_schemas")
         registry, client = Registry(cluster.others(old)[0].address), await cluster.client()
-        await replace(cluster, oldest, old)
         await replace(cluster, CURRENT, *cluster.others(old))
+        await replace(cluster, oldest, old)
         await client.admin.elect_leaders([TopicPartition("_schemas", 0)])
         await cluster.leader("_schemas", excluding=cluster.others(old))
 
@@ -65,8 +65,8 @@ async def test_an_old_broker_neither_validates_nor_hides_records(oldest, previou
         client = await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": 3, "configs": {"index.secondary": "json:a"}}})
         old = cluster.others(new)[0]
-        await replace(cluster, oldest, old)
         await replace(cluster, CURRENT, *cluster.others(old))
+        await replace(cluster, oldest, old)
         await client.admin.elect_leaders([TopicPartition("_schemas", 0)])
         await client.admin.elect_leaders([TopicPartition("t", number) for number in range(3)])
         await cluster.until(lambda: _leads(cluster, old), "the old broker leads")

@@ -52,7 +52,7 @@ async def test_a_standby_continues_and_fails_over(
         assert await new_producer_id(target) > await new_producer_id(source) + 2**32
         await produce(target, "newer")
         assert await end_of_epoch(target, (await primary.partitions())[ORDERS].leader_epoch) == 3
-        await replace(standby, previous, standby.nodes[1])
+        await replace(standby, CURRENT, standby.nodes[1])
         await produce(target, "!")
         assert b"".join(record.key for record in (await contents(target))[2]) == b"abcnewer!"
 

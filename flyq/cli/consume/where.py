@@ -13,7 +13,6 @@ from flyq.cli.consume.writer import RecordWriter
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import ConfigError, FlyqError, UsageError
 from flyq.model.index_fields import parse_index_field
-from flyq.registry.writing import searched_keys
 from flyq.schema.framing import schema_id
 
 if TYPE_CHECKING:
@@ -80,6 +79,7 @@ def _parse(option: str, text: str) -> Where:
 async def _encoded_keys(client: Client, topic: str, key: bytes, *, prefix: bool) -> tuple[Sequence[int], list[bytes]]:
     """Return the ids of the versions of a key's subject, and the bytes that it has in them."""
     from flyq.cli.common.topic_schemas import TopicSchemas
+    from flyq.registry.writing import searched_keys
 
     schemas = TopicSchemas(client._require_open_cluster())
     subject = await schemas.subject(topic, "key")

@@ -12,7 +12,8 @@ from flyq.records.builder import record_size
 from flyq.registry.catalog import BrokerCatalog
 from flyq.registry.copies import FIELDS, NO_NOTE
 from flyq.registry.decoder import RecordDecoder
-from flyq.registry.writing import CODECS, RAW, FieldWriter, Schema, key_texts
+from flyq.registry.writing import CODECS, RAW, FieldWriter, Schema
+from flyq.schema.json_text import key_texts
 
 MAX_ENCODED_BYTES = 32 * MIB
 """A schema's defaults can make records much larger than their JSON."""

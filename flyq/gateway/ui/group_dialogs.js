@@ -224,6 +224,10 @@ export function skip(actions, row) {
             "and repeat any later ones that it has already handled.",
         ),
         recordSummary(record),
+        paragraph(
+          "Compare it with the application's log. A Kafka client may have committed the record that it is stuck on, " +
+            "and this would then be the next one.",
+        ),
       ],
       command: commandOf("reset-offsets", actions, row, options),
       send: resetTo(path, offsets, fence.box.checked),

@@ -33,7 +33,7 @@ OF_TROUBLE = {
     "flyq_validator_refusals_total", "flyq_partition_unstable_records",
     "flyq_dead_letters_waiting", "flyq_dead_letters_oldest_seconds", "flyq_dead_letters_retention_ratio",
     "flyq_dead_letters_removed_total", "flyq_cluster_broker_slow", "flyq_cluster_broker_demoted",
-    "flyq_consumer_group_catching_up",
+    "flyq_consumer_group_catching_up", "flyq_consumer_group_paused",
 }  # fmt: skip
 """A broker that is well has none."""
 OF_QUEUES = {name for name in METRICS if name.startswith("flyq_queue_")}

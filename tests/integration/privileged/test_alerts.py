@@ -66,6 +66,7 @@ WAIT, AGE = 'flyq_consumer_group_wait_seconds{group="g",topic="t"}', f"flyq_cons
 CATCHING_UP = 'flyq_consumer_group_catching_up{group="g",topic="t"}'
 PAUSED = f"flyq_consumer_group_paused{{{AT}}}"
 OTHER_PAUSED = PAUSED.replace('"0"', '"1"')
+STUCK = {BEHIND.replace("{group", "{consumergroup"): (5, 1), COMMITTED.replace("{group", "{consumergroup"): (7, 0)}
 SCHEDULERS = 'flyq_consumer_group_members{group="flyq-schedules-t"}'
 
 
@@ -169,7 +170,7 @@ CASES = [
     Case("FlyqGroupLate", 1, {AGE: (3600, 0), f"flyq_queue_wait_seconds{{{AT}}}": (3600, 0)}, {CATCHING_UP: (1, 0)}),
     Case("FlyqGroupStuck", 11, {BEHIND: (5, 1), COMMITTED: (7, 0)}, {COMMITTED: (7, 1)}),
     Case("FlyqGroupLate", 1, {AGE: (3600, 0), OTHER_PAUSED: (1, 0)}, {PAUSED: (1, 0)}),
-    Case("FlyqGroupStuck", 11, {BEHIND: (5, 1), COMMITTED: (7, 0), OTHER_PAUSED: (1, 0)}, {PAUSED: (1, 0)}),
+    Case("FlyqGroupStuck", 11, STUCK | {OTHER_PAUSED: (1, 0)}, {PAUSED: (1, 0)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), MEMBERS: (0, 0), OTHER_PAUSED: (1, 0)}, {PAUSED: (1, 0)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), MEMBERS: (0, 0)}, {MEMBERS: (1, 0)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), DUE: (1, 0), MEMBERS: (0, 0)}, {DUE: (0, 0)}),

@@ -59,6 +59,8 @@ ONLY_WITH_A_SLOW_BROKER = "flyq_cluster_broker_slow"
 """`tests/integration/cluster/test_slow_broker.py` checks the series."""
 ONLY_WITH_OLD_RECORDS = "flyq_consumer_group_catching_up"
 """`tests/unit/broker/monitoring/groups/test_applications.py` checks the series."""
+ONLY_WITH_A_PAUSE = "flyq_consumer_group_paused"
+"""`tests/unit/broker/monitoring/groups/test_applications.py` checks the series."""
 ONLY_WITH_A_STORE = ("flyq_remote_failed_requests_total", 'flyq_health_problems{code="remote-store"}')
 """`tests/integration/cli/test_tiered.py` checks these series."""
 AT_WORK = ("RequestErrors", "PartitionErrors", "GroupWithoutMembers", "DeadLetters")
@@ -288,6 +290,7 @@ async def check_series(server: Prometheus, cluster: ProcessCluster, exporter_por
             ONLY_WITH_OAUTH,
             ONLY_WITH_A_SLOW_BROKER,
             ONLY_WITH_OLD_RECORDS,
+            ONLY_WITH_A_PAUSE,
             *ONLY_WITH_A_STORE,
             *ONLY_WITH_APPLICATIONS,
         ]
