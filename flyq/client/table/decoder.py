@@ -60,7 +60,7 @@ class Decoder:
 
     def _is_hashable(self, record: AnyRecord) -> bool:
         try:
-            hash(record.key)
+            _check_key(record.key)
         except TypeError as error:
             self.unhashable = type(record.key)
             place = f"topic {record.topic}, partition {record.partition}, offset {record.offset}"
@@ -71,3 +71,10 @@ class Decoder:
     def _report(self, field: str, message: str) -> None:
         self._cluster.events.emit("table_trouble", message, quiet=field in self._has_warned, topic=self._topic)
         self._has_warned.add(field)
+
+
+def _check_key(key: object) -> None:
+    """Raises `TypeError` unless a later record's key can replace or delete this one in a dict."""
+    hash(key)
+    if key is not None and type(key).__hash__ is object.__hash__:
+        raise TypeError(f"{type(key).__name__} is hashed by identity, not by value")

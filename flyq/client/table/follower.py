@@ -84,8 +84,8 @@ class Follower:
             self.progress[tp].advance(position, 0, consumer.high_watermark(tp))
         if self._decoder is not None and self._decoder.unhashable and not self.entries.values:
             raise UsageError(
-                f"a table's keys must be hashable, but key_deserializer returns {self._decoder.unhashable.__name__}; "
-                "decode them to a tuple or a frozen class"
+                "a table's keys must be hashable by value, but key_deserializer returns "
+                f"{self._decoder.unhashable.__name__}; decode them to a tuple or a frozen class"
             )
 
     async def follow(self) -> None:

@@ -143,10 +143,16 @@ async def test_a_malformed_record_affects_only_its_key(client, write):
         assert table["bad"] == 3
 
 
-async def test_keys_that_cannot_be_in_a_dict_are_refused(client, write):
+class ComparedByIdentity:
+    def __init__(self, data):
+        self.data = data
+
+
+@pytest.mark.parametrize(("decode", "kind"), [(json.loads, "dict"), (ComparedByIdentity, "ComparedByIdentity")])
+async def test_keys_that_a_dict_cannot_find_are_refused(client, write, decode, kind):
     await write(**{'{"id": 1}': b"1"})
-    with pytest.raises(UsageError, match="must be hashable, but key_deserializer returns dict"):
-        await client.table("t", key_deserializer=json.loads).start()
+    with pytest.raises(UsageError, match=f"must be hashable by value, but key_deserializer returns {kind}"):
+        await client.table("t", key_deserializer=lambda data: decode(data)).start()
 
 
 @dataclasses.dataclass(frozen=True)
