@@ -21,7 +21,8 @@ from flyq.model.settings.kafka_topic_config import split_kafka_only
 from flyq.model.settings.tiered_config import split_tiered
 from flyq.model.settings.topic_config import canonical_config
 
-VERSION = 4
+VERSION = 5
+_VERSION_WITHOUT_CANCELLATIONS = 4
 _VERSION_WITHOUT_REVOCATIONS = 3
 _VERSION_WITHOUT_PAGES = 2
 _VERSION_WITHOUT_TRANSACTIONS = 1
@@ -182,8 +183,10 @@ class Manifest(msgspec.Struct, omit_defaults=True):
 
 def _version(manifest: Manifest) -> int:
     """Return the lowest version that can hold the backup, so that older releases read it whenever they safely can."""
-    if manifest.metadata.has_revocations:
+    if any(group.has_cancellations for group in manifest.metadata.groups):
         return VERSION
+    if manifest.metadata.has_revocations:
+        return _VERSION_WITHOUT_CANCELLATIONS
     if any(group.has_pages for group in manifest.metadata.groups):
         return _VERSION_WITHOUT_REVOCATIONS
     return _VERSION_WITHOUT_PAGES if manifest.cut else _VERSION_WITHOUT_TRANSACTIONS

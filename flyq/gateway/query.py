@@ -55,6 +55,12 @@ def check_names(request: web.Request) -> None:
             raise InvalidRequest(f"unknown query parameter {name[:100]!r}; did you mean {intended!r}?")
 
 
+def refuse_parameters(request: web.Request) -> None:
+    """Raise `InvalidRequest` if an action has a query. Ignoring `?dry_run=1` would make the change."""
+    if request.query:
+        raise InvalidRequest("this route takes no query parameters; put them in the body")
+
+
 def hex_bytes(query: Mapping[str, str], name: str) -> bytes | None:
     """Parse bytes in hexadecimal, which are None if absent. Raises `InvalidRequest`."""
     if name not in query:

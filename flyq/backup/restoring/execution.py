@@ -229,8 +229,8 @@ class RestoreRun:
 
     async def _restore_group(self, group: b.ExportedGroup) -> None:
         call = self._remote.call
-        has_runs = any(entry.share and entry.share.runs for entry in group.offsets)
-        for entries in pages(group.offsets, _SHARE_STATES_PER_REQUEST if has_runs else _ITEMS_PER_REQUEST):
+        is_large = group.has_cancellations or any(entry.share and entry.share.runs for entry in group.offsets)
+        for entries in pages(group.offsets, _SHARE_STATES_PER_REQUEST if is_large else _ITEMS_PER_REQUEST):
             resets, starts = [], []
             for entry in entries:
                 key = self._topic_ids[entry.topic_id], entry.partition

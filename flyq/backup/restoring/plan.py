@@ -18,7 +18,7 @@ from flyq.model.limits import MAX_HOLE_OFFSETS
 from flyq.model.messages.backup import ClusterMetadata, ExportedGroup, ExportedOffset, ExportedTopic
 from flyq.model.messages.core import NewTopic
 from flyq.model.messages.security import AclInfo
-from flyq.model.names import SCHEMAS_TOPIC, check_changeable, check_topic_name, group_text
+from flyq.model.names import RECEIPTS_TOPIC, SCHEMAS_TOPIC, check_changeable, check_topic_name, group_text
 from flyq.model.nearest import did_you_mean
 from flyq.model.queues.share_state import restored_state
 from flyq.model.remote_log import cluster_prefix
@@ -142,11 +142,15 @@ class RestorePlan:
         self.restarts: list[str] = []
         """Which clients to restart. These are not `warnings`, which a restore without problems leaves empty."""
         self._new_names = list(options.rename.items())
+        self._kept = {SCHEMAS_TOPIC} if options.keeps_schemas else set()
+        """The cluster's own topics, which a restore of all topics leaves out."""
+        if self._keeps_receipts():
+            self._kept.add(RECEIPTS_TOPIC)
+            self.warnings.append(f"the cluster keeps its history of dead letters; to replace it, name {RECEIPTS_TOPIC}")
         self.additions = ClusterMetadata(target.cluster_id, configs=self._cluster_configs())
         """Everything to add besides topics. Offsets still have the topic ids of the backup."""
-        selected = set(manifest.partitions if options.topics is None else options.topics)
+        selected = set(manifest.partitions if options.topics is None else options.topics) - self._kept
         if options.keeps_schemas:
-            selected.remove(SCHEMAS_TOPIC)
             self.warnings.append(f"the cluster keeps its schema registry; to replace it, name {SCHEMAS_TOPIC}")
         self.schemas: list[RestoredSchema] = []
         """What the cluster's registry lacks for the restored records."""
@@ -174,6 +178,16 @@ class RestorePlan:
                 f"this restore ends the standby for {count} topic(s), which cannot follow backups afterwards; to keep "
                 "the standby, pass --standby"
             )
+
+    def _keeps_receipts(self) -> bool:
+        """The cluster's receipts also cover topics that the backup lacks, so only naming their topic replaces them."""
+        existing = self._existing.get(RECEIPTS_TOPIC)
+        if existing is None or existing.standby or RECEIPTS_TOPIC in self._unused:
+            return False
+        if self._options.topics is not None or RECEIPTS_TOPIC not in self._manifest.partitions:
+            return False
+        name, marker = self._name_and_marker(RECEIPTS_TOPIC)
+        return name == RECEIPTS_TOPIC and existing.restored_from != marker
 
     def _warn_of_unused_topics(self) -> None:
         if count := sum(topic.name in self._unused for topic in self.replaced):
@@ -230,7 +244,7 @@ class RestorePlan:
         replacing = self._manifest.partitions if self.replace else ()
         markers = dict(map(self._name_and_marker, replacing))
         staying = (t for t in self._target.topics if t.name not in markers or t.restored_from == markers[t.name])
-        staying = (t for t in staying if not (t.name == SCHEMAS_TOPIC and self._options.keeps_schemas))
+        staying = (t for t in staying if t.name not in self._kept)
         if any(topic.name not in self._unused and not topic.standby for topic in staying):
             missing = {}
         for key, value in self._source.configs.items():

@@ -10,6 +10,7 @@ from aiohttp import web
 from msgspec import Meta, Struct
 
 from flyq.gateway.dispatcher import RequestDispatcher, http_handler
+from flyq.gateway.query import refuse_parameters
 from flyq.gateway.request_body import BodyReader, defer_continue
 from flyq.gateway.responses import json_response, message_to_dict
 from flyq.gateway.rest.groups import group_of, pause_fields
@@ -126,6 +127,7 @@ class GroupActions:
         return json_response(message_to_dict(cancelled) | {"text": cancellation_text(cancelled, dry_run=body.dry_run)})
 
     async def _read(self, request: web.Request, kind: type[B]) -> B:
+        refuse_parameters(request)
         async with self._bodies.read(request, peer_of(request)) as body:
             try:
                 return msgspec.json.decode(body.data, type=kind)

@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, http_handler, number
+from flyq.gateway.query import refuse_parameters
 from flyq.gateway.request_body import BodyReader, defer_continue
 from flyq.gateway.responses import json_response
 from flyq.gateway.upgrade import peer_of
@@ -48,8 +49,7 @@ class RestSettling:
 
     async def settle(self, request: web.Request) -> web.Response:
         """An error's `details.settled` counts the letters that were settled before it."""
-        if request.query:  # `?dry_run=1` must not make the change
-            raise InvalidRequest("this route takes no query parameters; put them in the body")
+        refuse_parameters(request)
         topic = await self._dispatch.topic(request)
         async with self._bodies.read(request, peer_of(request)) as body:
             message, value = _parse(topic.name, body.data)

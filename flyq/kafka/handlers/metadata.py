@@ -15,7 +15,7 @@ from flyq.kafka.tables import metadata as t
 from flyq.model.errors import METADATA_BEHIND, FlyqError, InvalidName, NotReady, UnknownTopic
 from flyq.model.limits import MAX_TOPIC_NAME, MAX_TOPICS_PER_REQUEST
 from flyq.model.messages import core as m
-from flyq.model.names import SCHEMAS_TOPIC, is_internal
+from flyq.model.names import CREATED_BY_BROKERS, is_internal
 from flyq.model.security import CLUSTER, ResourceKind
 
 _CREATE_TIMEOUT_MS = 2_000
@@ -113,8 +113,8 @@ async def _describe_ids(call: Call, uuids: list[bytes]) -> list[t.MetadataTopic]
 async def _create_missing(call: Call, topics: list[t.MetadataTopic]) -> list[t.MetadataTopic]:
     unknown = kafka_code(UnknownTopic.code)
     missing = [topic.name for topic in topics if topic.name and topic.error_code == unknown]
-    # A registry creates its own topic. FlyQ's would take any other for that of an external one.
-    names = [name for name in missing if name != SCHEMAS_TOPIC][:_MAX_AUTO_CREATED_TOPICS]
+    # These need their own settings, and FlyQ's registry would take another `_schemas` for that of an external one.
+    names = [name for name in missing if name not in CREATED_BY_BROKERS][:_MAX_AUTO_CREATED_TOPICS]
     if not names:
         return topics
     wanted = [m.NewTopic(name, call.broker.settings.num_partitions) for name in names]

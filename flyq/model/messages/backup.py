@@ -70,6 +70,10 @@ class ExportedGroup(Message):
     share: bool = False
 
     @property
+    def has_cancellations(self) -> bool:
+        return any(entry.share and entry.share.cancelled for entry in self.offsets)
+
+    @property
     def has_pages(self) -> bool:
         """Whether it has parked records."""
         return any(entry.share and entry.share.pages for entry in self.offsets)

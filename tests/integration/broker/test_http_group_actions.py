@@ -83,6 +83,8 @@ async def test_bad_requests_name_their_cause_and_change_nothing(call, client):
         ("pause", {}, 400, "needs a reason"),
         ("pause", {"reason": "x", "topic": "t"}, 400, "unknown field `topic`"),
         ("pause", {"reason": "x", "topics": {"absent": []}}, 404, "absent"),
+        *((f"{action}?dry_run=1", {}, 400, "in the body") for action in ("pause", "resume", "cancel")),
+        ("reset?dry_run=1", {"offsets": to(1)}, 400, "in the body"),
         ("reset", {"offsets": to(11)}, 416, "0 to 10, not 11"),
         ("reset", {"offsets": to("3")}, 400, "as a number"),
         ("reset", {"offsets": to("soon")}, 400, "soon"),

@@ -11,16 +11,18 @@ import pytest
 
 import flyq
 from flyq import TopicPartition
-from flyq.broker.services.dead_letters import handlers, reading
+from flyq.broker.services.dead_letters import reading
 from flyq.client.cluster.cluster import Cluster
 from flyq.errors import ConnectionLost, InternalTopic, InvalidRequest, RejectedByValidator, UnknownApi
 from flyq.gateway.rest import dead_letters as rest
+from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
+from flyq.metadata.controller import operator_actions
 from flyq.model.dead_letters import DEAD_LETTER_GROUP, Settled, skips_replay
 from flyq.model.names import RECEIPTS_TOPIC
 from flyq.protocol import apis
 from tests.support.clusters.dashboard import register
 from tests.support.dead_letters import letter_headers, stored, waiting_ids
-from tests.support.kafka.listener import kafka_broker
+from tests.support.kafka.listener import kafka_broker, raw_client
 
 pytestmark = pytest.mark.slow
 
@@ -205,10 +207,48 @@ async def test_a_backup_keeps_the_state_and_the_history(client, tmp_path):
         assert await restored.admin.dead_letter_history("dead") == result.receipts
 
 
+async def test_a_restore_keeps_the_receipts_of_the_cluster(client, tmp_path):
+    await write(client, b"0")
+    await client.admin.discard_dead_letters("dead", ["0:0"])
+    await client.admin.create_backup(str(tmp_path / "backup"))
+    async with kafka_broker(tmp_path / "new") as broker, flyq.connect(broker.address) as other:
+        await other.admin.create_topics(["other"])
+        async with other.producer() as producer:
+            await producer.send("other", b"v", headers=letter_headers(0), partition=0)
+        await other.admin.discard_dead_letters("other", ["0:0"])
+        await other.admin.restore_backup(str(tmp_path / "backup"))
+        assert len(await other.admin.dead_letter_history("other")) == 1
+        assert (await other.admin.discard_dead_letters("dead", ["0:0"])).already_settled == ["0:0"]
+
+
+@pytest.mark.parametrize("rule", ["key-required", "header-required:trace-id"])
+async def test_a_default_validator_does_not_refuse_receipts(client, rule):
+    await write(client, b"0")
+    await client.admin.alter_cluster_configs({"validators": rule})
+    assert (await client.admin.discard_dead_letters("dead", ["0:0"])).settled == ["0:0"]
+
+
+async def test_a_kafka_client_does_not_create_the_topic_of_receipts(broker, client):
+    async with raw_client(broker.kafka_address) as raw:
+        await raw.call(MetadataRequest([MetadataRequestTopic(name=RECEIPTS_TOPIC)]), 12)
+    await write(client, b"0")
+    await client.admin.discard_dead_letters("dead", ["0:0"])
+    configs = (await client.admin.describe_topics([RECEIPTS_TOPIC]))[RECEIPTS_TOPIC].configs
+    assert configs["retention.ms"].value == str(365 * 24 * 3_600_000)
+
+
+async def test_the_audit_log_counts_letters_that_were_not_settled(broker, client):
+    await write(client, b"0", b"1")
+    await client.admin.discard_dead_letters("dead", ["0:0"])
+    await client.admin.discard_dead_letters("dead", ["0:0", "0:1", "0:9"])
+    _, activity = await http(broker, "activity")
+    assert json.dumps(activity).count("1 settled, 1 already settled, 1 missing") == 1
+
+
 async def test_older_brokers_are_named(client, monkeypatch):
     await write(client, b"0")
-    monkeypatch.setattr(handlers, "OPERATOR_ACTIONS_LEVEL", 99)
-    with pytest.raises(InvalidRequest, match=r"needs feature level 99.*not upgraded: \d"):
+    monkeypatch.setattr(operator_actions, "OPERATOR_ACTIONS_LEVEL", 99)
+    with pytest.raises(InvalidRequest, match=r"needs feature level 14.*not upgraded: \d"):
         await client.admin.discard_dead_letters("dead", ["0:0"])
     request = Cluster.request
 

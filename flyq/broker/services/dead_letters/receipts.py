@@ -34,6 +34,7 @@ CONFIGS = {
     "retention.bytes": "-1",
     "max.message.bytes": str(_MAX_RECEIPT_BYTES),
     "segment.bytes": str(16 * MIB),
+    "validators": "",  # the cluster's default would refuse receipts
 }
 _PAGE_BYTES = 512 * KIB
 _SCAN_BYTES = 32 * MIB

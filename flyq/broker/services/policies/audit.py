@@ -13,7 +13,7 @@ from flyq.broker.services.policies.previous_values import previous_values
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAuthorized, error_from_code
 from flyq.model.messages.core import TopicAlteration
-from flyq.model.messages.dead_letters import SettleDeadLettersRequest
+from flyq.model.messages.dead_letters import SettleDeadLettersRequest, Settlement
 from flyq.model.messages.offset import ResetOffsetsRequest
 from flyq.model.messages.pause import PauseGroupRequest, ResumeGroupRequest
 from flyq.model.messages.registry import LATEST, AlterSchemasRequest
@@ -287,4 +287,13 @@ def _outcome(reply: Reply | None) -> str:
     for result in results:
         if getattr(result, "error", 0):
             return error_from_code(result.error, result.message).message
-    return ""
+    return _unsettled(message) if isinstance(message, Settlement) else ""
+
+
+def _unsettled(result: Settlement) -> str:
+    """Describe the requested letters that the request did not settle, if any."""
+    counts = {"already settled": result.already_settled, "missing": result.missing, "remaining": result.remaining}
+    parts = [f"{len(ids)} {state}" for state, ids in counts.items() if ids]
+    if result.refused:
+        parts.append(f"{sum(len(each.ids) for each in result.refused)} refused: {result.refused[0].reason}")
+    return ", ".join([f"{len(result.settled)} settled", *parts]) if parts else ""
