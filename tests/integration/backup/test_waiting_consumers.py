@@ -246,5 +246,6 @@ async def test_members_still_block_other_resets(sites):
         await until(sites.has_members)
         await sites.follow()
         await sites.standby.admin.restore_backup(sites.path)
+        offsets = await sites.standby.admin.export_group_offsets("billing")
         with pytest.raises(errors.GroupHasMembers):
-            await sites.standby.admin.reset_group_offsets("billing", {ORDERS: 0})
+            await sites.standby.admin.import_group_offsets(offsets)

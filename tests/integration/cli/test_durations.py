@@ -17,6 +17,7 @@ COMMANDS = [
     "admin tokens create nobody --dry-run --expires",
     "admin tokens alter 0123456789abcdef --dry-run --expires",
     "admin groups reset-offsets g t --dry-run --by-duration",
+    "admin groups pause g --reason outage --dry-run --for",
     "admin topics list --timeout",
     "admin backup create backups --dry-run --keep-for",
     "admin users rotate-password nobody --dry-run --overlap",

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import urllib.request
-from contextlib import suppress
 from urllib.error import HTTPError
 
 import pytest
@@ -68,7 +67,11 @@ class Service:
         block_until(lambda: any(row["committed"] == offset for row in self.described()["offsets"]), "the commit")
 
     def is_ready(self):
-        with suppress(HTTPError), urllib.request.urlopen(f"http://127.0.0.1:{self.port}/readyz") as response:
+        try:
+            response = urllib.request.urlopen(f"http://127.0.0.1:{self.port}/readyz")
+        except HTTPError as error:
+            response = error
+        with response:
             return response.status == 200
 
 

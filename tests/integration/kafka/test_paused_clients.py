@@ -63,10 +63,11 @@ async def test_a_group_at_latest_that_has_never_committed_skips_nothing(client):
     client, settings = client
     async with consuming(settings, **{"enable.partition.eof": True}) as consumer:
         assert (await next_record(consumer)).error().code() == confluent_kafka.KafkaError._PARTITION_EOF
+        polling = asyncio.create_task(next_record(consumer))  # the consumer releases its partitions in `poll`
         assert (await client.admin.pause_group("g", reason="a test")).state == "paused"
         await send(client, 2)
         await client.admin.resume_group("g")
-        record = await next_record(consumer)
+        record = await polling
         assert (record.error(), record.offset()) == (None, 3)
 
 
@@ -122,7 +123,7 @@ async def test_only_the_member_that_holds_up_a_rebalance_is_named_and_fenced(cli
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 async def test_the_commit_of_a_record_from_before_the_reset_does_not_undo_it(client, protocol):
-    """Without callbacks, librdkafka releases its partitions while the application is still handling a record."""
+    """An application that handles records in other threads keeps polling, so it releases before they are done."""
     client, settings = client
     partition = flyq.TopicPartition("t", 0)
     await client.admin.reset_group_offsets("g", {partition: 2})
@@ -131,7 +132,10 @@ async def test_the_commit_of_a_record_from_before_the_reset_does_not_undo_it(cli
         del settings["heartbeat.interval.ms"]
     async with consuming(settings, **{"enable.auto.commit": False, "group.protocol": protocol}) as consumer:
         record = await next_record(consumer)
-        await client.admin.pause_group("g", reason="a test")
+        pausing = asyncio.create_task(client.admin.pause_group("g", reason="a test"))
+        while not pausing.done():
+            assert await asyncio.to_thread(consumer.poll, 0.05) is None
+        assert pausing.result().state == "paused"
         await client.admin.reset_group_offsets("g", {partition: 0})
         with pytest.raises(confluent_kafka.KafkaException):
             await asyncio.to_thread(consumer.commit, record, asynchronous=False)

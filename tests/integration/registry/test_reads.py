@@ -128,7 +128,8 @@ async def test_a_search_continues_within_a_large_batch(topic):
 
 async def test_keys_are_decoded_in_searches_lookups_and_dead_letters(topic):
     key = prefix(await topic.registry.register(f"{topic.name}-key", {"schema": '"string"'})) + b"\x06ann"
-    await topic.fill({"key": key, "value": b"tea"}, {"key": b"bob", "value": b""}, configs={"index.secondary": "key"})
+    letter = {"key": key, "value": b"tea", "headers": {"flyq-topic": "orders"}}
+    await topic.fill(letter, {"key": b"bob", "value": b""}, configs={"index.secondary": "key"})
     assert offsets(await topic.get(key="ann")) == offsets(await topic.get(key='"ann"')) == [0]
     (found,) = (await topic.get("lookup", field="key", value_hex=key.hex()))["records"]
     assert json.loads(found["decoded"]["key"]["json"]) == "ann"
