@@ -376,7 +376,10 @@ async def test_panels_and_alerts_follow_a_cluster(prometheus: Programs, tmp_path
         cluster.settings["FLYQ_TELEMETRY__METRICS_PER"] = "topic"
         await cluster.start()
         await check_values(server, cluster, rows=1)
-        await server.until(cluster, [RESTART_AGE, *SELECTORS_BY_TOPIC])
+        of_pauses, others = split(SELECTORS_BY_TOPIC, [ONLY_WITH_A_PAUSE])
+        await server.until(cluster, [RESTART_AGE, *others])
+        await (await cluster.client()).admin.pause_group("billing", reason="a test")
+        await server.until(cluster, of_pauses)
 
 
 @pytest.mark.heavy
