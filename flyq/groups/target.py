@@ -46,7 +46,7 @@ def compute_target(
 
 
 def without_paused(image: MetadataImage, group: GroupState, target: Assignment) -> Assignment:
-    """Remove the paused partitions from a target, so that they are assigned to nobody (O12)."""
+    """Remove the paused partitions from a target, so that no member is assigned them (O12)."""
     if not group.pauses:
         return target
     return {

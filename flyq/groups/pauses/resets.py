@@ -28,7 +28,7 @@ def paused_scope(image: MetadataImage, request: ResetOffsetsRequest) -> Scope:
 def is_ready(image: MetadataImage, group_id: bytes, pause: PauseInfo, wall_ms: int) -> bool:
     """Return whether the reset can be proposed.
 
-    Nobody removes a queue's worker. The reset itself ends its locks, so fencing only means not to wait for its jobs.
+    A queue's workers are not removed. The reset ends their locks, so fencing only skips the wait for their jobs.
     """
     if pause.waiting_for or image.transactions.pending_partitions(group_id):
         return False

@@ -46,7 +46,7 @@ def _open(image: MetadataImage, index: int, group_id: bytes) -> tuple[PartitionD
 
 
 def pause_group(image: MetadataImage, index: int, command: PauseGroup) -> Decision:
-    """Add a pause. An operator's pause replaces an earlier one of the same partitions."""
+    """Add a pause. An operator's pause replaces an earlier one of the same partitions, as the reply says."""
     draft, group = _open(image, index, command.group)
     if not group.share and not group.has_only_consumers:
         raise WrongGroupType(
@@ -69,7 +69,7 @@ def pause_group(image: MetadataImage, index: int, command: PauseGroup) -> Decisi
         fence_ms=command.fence_ms,
     )
     draft.group(command.group).set_pauses((*kept, pause), command.time_ms)
-    return draft.record(image), Reply({"index": index})
+    return draft.record(image), Reply({"index": index, "replaces": len(kept) < len(group.pauses)})
 
 
 def _sorted(scope: Scope) -> Scope:

@@ -82,6 +82,22 @@ async def test_a_pause_is_refused_while_the_groups_position_is_unknown(client, m
     assert (await client.admin.describe_groups(["g"]))[b"g"].pauses == []
 
 
+@pytest.mark.slow
+async def test_a_refused_pause_does_not_resume_what_an_earlier_one_has_paused(client, monkeypatch):
+    client, settings = client
+    monkeypatch.setattr("flyq.broker.services.admin.pauses.STARTS_SECONDS", 0.1)
+    await client.admin.create_topics({"other": {"num_partitions": 1}})
+    await client.admin.reset_group_offsets("g", {flyq.TopicPartition("other", 0): 0})
+    await client.admin.pause_group("g", reason="the first")
+    await client.admin.resume_group("g", ["t"])
+    async with raw_client(settings["bootstrap.servers"]) as raw:
+        await join(raw, "range")
+        with pytest.raises(InvalidRequest, match=r"no committed offset in t-0.*other partitions stay paused"):
+            await client.admin.pause_group("g", reason="the second")
+    [pause] = (await client.admin.describe_groups(["g"]))[b"g"].pauses
+    assert (pause.topics, pause.resumed) == ({}, {"t": ()})
+
+
 async def join(raw, protocol):
     protocols = [g.JoinProtocol(protocol, encode_subscription(["t"]))]
     joined = await raw.call(g.JoinGroupRequest("g", 600_000, 600_000, "", None, "consumer", protocols), 3)

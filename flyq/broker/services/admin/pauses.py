@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import groupby
+from operator import attrgetter
 
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.coordination.groups import GroupDirectory
@@ -69,15 +71,20 @@ class PauseHandlers:
         image, result = await self._change(command, message, "pausing a group")
         if message.dry_run:
             return Reply(PauseGroupResponse(pause_infos(image, _group(image, message.group), now_ms)[-1]))
-        await self._require_offsets(request.peer, message.group, result["index"], image)
+        await self._require_offsets(request.peer, message.group, result["index"], image, bool(result["replaces"]))
         deadline = loop.time() + message.wait_ms / 1000
         pause = await self._wait(request.peer, message.group, result["index"], deadline, lambda p: p.state == "paused")
         if pause is None:
             raise MetadataConflict("the pause has expired, or was resumed or replaced, before the members had released")
         return Reply(PauseGroupResponse(pause))
 
-    async def _require_offsets(self, peer: Peer, group_id: bytes, index: int, image: MetadataImage) -> None:
-        """Wait until the leaders have stored the starts that a new pause needs. End the pause if one is unknown."""
+    async def _require_offsets(
+        self, peer: Peer, group_id: bytes, index: int, image: MetadataImage, replaces: bool
+    ) -> None:
+        """Wait until the leaders have stored the starts that a new pause needs. End the pause if one is unknown.
+
+        If it `replaces` an earlier pause, that would resume all of its partitions, so resume only the unknown ones.
+        """
         group = _group(image, group_id)
         pauses = [pause for pause in group.pauses if pause.index == index]
         keys = sorted(key for key in owners_of(image, group) if is_key_paused(image, pauses, key))
@@ -88,11 +95,17 @@ class PauseHandlers:
         deadline = asyncio.get_running_loop().time() + STARTS_SECONDS
         await self._wait(peer, group_id, index, deadline, lambda _: not missing())
         if unknown := missing():
-            await self._end(group_id, index)
+            if replaces:
+                topics = groupby(sorted(unknown), attrgetter("topic"))
+                scope = {topic: tuple(tp.partition for tp in found) for topic, found in topics}
+                await self._proposer.propose(ResumeGroup(group_id, self._now(), scope), DEADLINE_MARGIN_MS)
+            else:
+                await self._end(group_id, index)
             raise InvalidRequest(
                 f"the group has no committed offset in {abbreviate([str(tp) for tp in unknown])}, and its position is "
                 "unknown, so it could skip the records that arrive during a pause; first set the offset with "
                 "flyq admin groups reset-offsets GROUP TOPIC -p PARTITION, and --to-latest or --to-earliest"
+                + ("; the other partitions stay paused" if replaces else "")
             )
 
     async def _end(self, group_id: bytes, index: int) -> None:
