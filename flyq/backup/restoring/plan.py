@@ -142,16 +142,11 @@ class RestorePlan:
         self.restarts: list[str] = []
         """Which clients to restart. These are not `warnings`, which a restore without problems leaves empty."""
         self._new_names = list(options.rename.items())
-        self._kept = {SCHEMAS_TOPIC} if options.keeps_schemas else set()
-        """The cluster's own topics, which a restore of all topics leaves out."""
-        if self._keeps_receipts():
-            self._kept.add(RECEIPTS_TOPIC)
-            self.warnings.append(f"the cluster keeps its history of dead letters; to replace it, name {RECEIPTS_TOPIC}")
+        self._kept = self._kept_topics()
         self.additions = ClusterMetadata(target.cluster_id, configs=self._cluster_configs())
         """Everything to add besides topics. Offsets still have the topic ids of the backup."""
-        selected = set(manifest.partitions if options.topics is None else options.topics) - self._kept
-        if options.keeps_schemas:
-            self.warnings.append(f"the cluster keeps its schema registry; to replace it, name {SCHEMAS_TOPIC}")
+        selected = set(manifest.partitions if options.topics is None else options.topics) - self._kept.keys()
+        self.warnings += [f"the cluster keeps its {what}; to replace it, name {it}" for it, what in self._kept.items()]
         self.schemas: list[RestoredSchema] = []
         """What the cluster's registry lacks for the restored records."""
         self._check_renames(selected)
@@ -178,6 +173,13 @@ class RestorePlan:
                 f"this restore ends the standby for {count} topic(s), which cannot follow backups afterwards; to keep "
                 "the standby, pass --standby"
             )
+
+    def _kept_topics(self) -> dict[str, str]:
+        """Return the cluster's own topics that a restore of all topics leaves out, and what each holds."""
+        kept = {SCHEMAS_TOPIC: "schema registry"} if self._options.keeps_schemas else {}
+        if self._keeps_receipts():
+            kept[RECEIPTS_TOPIC] = "history of dead letters"
+        return kept
 
     def _keeps_receipts(self) -> bool:
         """The cluster's receipts also cover topics that the backup lacks, so only naming their topic replaces them."""
