@@ -11,8 +11,7 @@ from typing import TypeAlias, TypeVar
 
 import msgspec
 
-from flyq.metadata.image.consumer_protocol import decode_subscription
-from flyq.metadata.image.group_image import GroupState, MemberState
+from flyq.metadata.image.group_image import GroupState, subscription_of
 
 DEPLOY_MS = 300_000
 """In a deploy, an instance stops at most this long before or after its successor starts."""
@@ -101,14 +100,6 @@ class DroppedTopics:
             yield
             if find_group(group_id) is None:
                 self._subscriptions.pop(group_id, None)
-
-
-def subscription_of(member: MemberState | None) -> Topics:
-    if member is None:
-        return ()
-    if member.classic is None or not member.classic.protocols:
-        return tuple(sorted(member.topics))
-    return tuple(sorted(decode_subscription(member.classic.protocols[0][1]) or ()))
 
 
 def _put(recent: dict[_K, _V], key: _K, value: _V, limit: int) -> None:

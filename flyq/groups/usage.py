@@ -12,8 +12,8 @@ from typing import TypeAlias
 
 import msgspec
 
-from flyq.groups.dropped_topics import DEPLOY_MS, DroppedTopics, subscription_of
-from flyq.metadata.image.group_image import NO_GROUP, GroupState, PartitionKey
+from flyq.groups.dropped_topics import DEPLOY_MS, DroppedTopics
+from flyq.metadata.image.group_image import NO_GROUP, GroupState, PartitionKey, subscription_of
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.ids import MOVED_MEMBER, REWOUND_MEMBER, START_MEMBER
 from flyq.model.reports.lag_rules import Usage

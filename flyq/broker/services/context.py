@@ -108,7 +108,7 @@ class LogContext(BrokerContext):
     """Whether leaders redirect consumers to the followers in their racks (C4)."""
     reaches_cluster: Callable[[], bool]
     """Whether this broker holds its lease and reaches every unfenced broker."""
-    offset_listed: Callable[[PartitionId, Peer, int, int], None]
-    """Called with `AT_EARLIEST` or `AT_LATEST` and the result, when a client has looked that offset up."""
+    offset_listed: Callable[[PartitionId, Peer, int, int], int]
+    """Called with `AT_EARLIEST` or `AT_LATEST` and the result of that lookup. Returns the offset to respond with."""
     on_queue_event: Callable[[str, str], None]
     """Reports to operators that a share group loses or skips records. It receives the event's text and topic."""

@@ -18,7 +18,7 @@ from flyq.metadata.commands.commands import (
     ReplaceTopic,
 )
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.image.group_image import GroupState, OffsetEntry
+from flyq.metadata.image.group_image import GroupState, OffsetEntry, subscription_of
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import Record
 from flyq.model.errors import GroupFull, InvalidRequest
@@ -64,9 +64,10 @@ def partitions_added(image: MetadataImage, index: int, topic: TopicState, total:
         time_ms = max((entry.time_ms for entry in entries), default=topic.created_ms)
         _start_at_zero(draft, group, topic.topic_id, range(len(topic.partitions), total), time_ms)
 
-    return _change_groups(
-        image, index, lambda group: _needs_start_offsets(image, group, topic), change, total - len(topic.partitions)
-    )
+    def is_affected(group: GroupState) -> bool:
+        return _needs_start_offsets(image, group, topic) or _subscribes_while_paused(group, topic)
+
+    return _change_groups(image, index, is_affected, change, total - len(topic.partitions))
 
 
 def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: int) -> tuple[Record, ...]:
@@ -103,6 +104,12 @@ def _needs_start_offsets(image: MetadataImage, group: GroupState, topic: TopicSt
     # Each offset is stored with its committer's member id. `KAFKA_MEMBERS` are the reserved ids of Kafka clients.
     ignored = KAFKA_MEMBERS if image.feature_level >= KAFKA_LEVEL and not group.pauses else ()
     return any(key[0] == topic.topic_id and entry.member not in ignored for key, entry in group.offsets.items())
+
+
+def _subscribes_while_paused(group: GroupState, topic: TopicState) -> bool:
+    """A pause can keep a subscriber from making its first commit in the topic (O12)."""
+    members = group.members.values() if group.pauses and not group.share else ()
+    return any(topic.name in subscription_of(member) for member in members)
 
 
 def _start_at_zero(draft: PartitionDraft, group: GroupDraft, topic_id: int, numbers: range, time_ms: int) -> None:

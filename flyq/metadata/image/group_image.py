@@ -14,7 +14,7 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from flyq.metadata.image.consumer_protocol import is_consumer
+from flyq.metadata.image.consumer_protocol import decode_subscription, is_consumer
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
 from flyq.model.messages.group import MAX_KAFKA_MEMBER_EPOCH, Generation, Subscription, kafka_member_epoch
@@ -235,6 +235,15 @@ class GroupsImage(msgspec.Struct, frozen=True):
         """Return a copy with the given partitions replaced."""
         partitions = tuple(changed.get(partition.number, partition) for partition in self.partitions)
         return GroupsImage(self.topic_id, partitions)
+
+
+def subscription_of(member: MemberState | None) -> tuple[str, ...]:
+    """Return the sorted topics that a member subscribes to, whichever protocol it uses."""
+    if member is None:
+        return ()
+    if member.classic is None or not member.classic.protocols:
+        return tuple(sorted(member.topics))
+    return tuple(sorted(decode_subscription(member.classic.protocols[0][1]) or ()))
 
 
 def entry_cost(entry: OffsetEntry) -> int:

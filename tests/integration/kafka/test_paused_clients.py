@@ -15,6 +15,7 @@ from tests.kafka_compat.incident import PYTHON_CLIENTS, running_groups
 from tests.support.clusters.cluster import TIMEOUT
 from tests.support.commands import start
 from tests.support.kafka.listener import kafka_broker, raw_client
+from tests.support.waiting import until
 
 
 @pytest.mark.slow
@@ -39,15 +40,15 @@ async def client(tmp_path):
         yield client, settings
 
 
-async def send(client, count):
+async def send(client, count, topic="t"):
     async with client.producer() as producer:
-        await producer.send_many("t", [b"x"] * count)
+        await producer.send_many(topic, [b"x"] * count)
 
 
 @asynccontextmanager
-async def consuming(settings, **options):
+async def consuming(settings, topic="t", **options):
     consumer = confluent_kafka.Consumer(settings | options)
-    consumer.subscribe(["t"])
+    consumer.subscribe([topic])
     try:
         yield consumer
     finally:
@@ -69,6 +70,73 @@ async def test_a_group_at_latest_that_has_never_committed_skips_nothing(client):
         await client.admin.resume_group("g")
         record = await polling
         assert (record.error(), record.offset()) == (None, 3)
+
+
+async def pause_stopped_group(client):
+    await client.admin.create_topics({"other": {"num_partitions": 1}})
+    await client.admin.reset_group_offsets("g", {flyq.TopicPartition("other", 0): 0})
+    await client.admin.pause_group("g", reason="a test")
+
+
+async def until_subscribed(client, topic):
+    async def is_subscribed():
+        return any(topic in member.topics for member in (await client.admin.describe_groups(["g"]))[b"g"].members)
+
+    await until(is_subscribed, "a member subscribes", seconds=TIMEOUT)
+
+
+async def use_protocol(client, settings, protocol):
+    await client.admin.alter_group("g", {"heartbeat.interval.ms": 100})
+    if protocol == "consumer":
+        del settings["heartbeat.interval.ms"]
+    settings["group.protocol"] = protocol
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+@pytest.mark.parametrize(("reset", "first"), [("latest", 3), ("earliest", 0)])
+async def test_a_subscription_during_a_pause_starts_where_it_would_without_the_pause(client, protocol, reset, first):
+    client, settings = client
+    await pause_stopped_group(client)
+    await use_protocol(client, settings, protocol)
+    async with consuming(settings, **{"auto.offset.reset": reset, "enable.partition.eof": True}) as consumer:
+        polling = asyncio.create_task(next_record(consumer))
+        await until_subscribed(client, "t")
+        await send(client, 2)
+        await client.admin.resume_group("g")
+        record = await polling
+        assert (record.error(), record.offset()) == (None, first)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+@pytest.mark.parametrize("subscription", ["new", "^new.*"])
+async def test_a_topic_that_is_created_during_a_pause_is_read_from_its_start(client, protocol, subscription):
+    client, settings = client
+    await pause_stopped_group(client)
+    await use_protocol(client, settings, protocol)
+    await client.admin.create_topics({"new": {"num_partitions": 1}})
+    await send(client, 2, "new")
+    async with consuming(settings, subscription, **{"enable.partition.eof": True}) as consumer:
+        polling = asyncio.create_task(next_record(consumer))
+        await until_subscribed(client, "new")
+        await client.admin.resume_group("g")
+        record = await polling
+        assert (record.error(), record.offset()) == (None, 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("auto_commit", [True, False])
+async def test_flyqs_consumer_at_latest_also_starts_at_its_subscription_during_a_pause(client, auto_commit):
+    client, _ = client
+    await pause_stopped_group(client)
+    await client.admin.alter_group("g", {"heartbeat.interval.ms": 100})
+    async with client.consumer("t", group_id="g", auto_offset_reset="latest", enable_auto_commit=auto_commit) as reader:
+        await until_subscribed(client, "t")
+        await send(client, 2)
+        await client.admin.resume_group("g")
+        await send(client, 1)
+        assert (await asyncio.wait_for(reader.getone(), TIMEOUT)).offset == 3
 
 
 @pytest.mark.slow
@@ -143,10 +211,8 @@ async def test_the_commit_of_a_record_from_before_the_reset_does_not_undo_it(cli
     client, settings = client
     partition = flyq.TopicPartition("t", 0)
     await client.admin.reset_group_offsets("g", {partition: 2})
-    await client.admin.alter_group("g", {"heartbeat.interval.ms": 100})
-    if protocol == "consumer":
-        del settings["heartbeat.interval.ms"]
-    async with consuming(settings, **{"enable.auto.commit": False, "group.protocol": protocol}) as consumer:
+    await use_protocol(client, settings, protocol)
+    async with consuming(settings, **{"enable.auto.commit": False}) as consumer:
         record = await next_record(consumer)
         pausing = asyncio.create_task(client.admin.pause_group("g", reason="a test"))
         while not pausing.done():

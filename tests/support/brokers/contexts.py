@@ -70,7 +70,7 @@ class Contexts:
             "lease_held": lambda: True,
             "follower_reads": False,
             "reaches_cluster": lambda: True,
-            "offset_listed": lambda partition, peer, target, offset: None,
+            "offset_listed": lambda partition, peer, target, offset: offset,
             "on_queue_event": lambda text, topic: None,
         }
         return LogContext(*self._common, partitions=partitions, workers=workers, **defaults | fields)

@@ -3,22 +3,26 @@
 A consumer does not send its `auto.offset.reset`. Each in-sync replica therefore notes where its log ended at the
 assignment: later records are unread under either policy. The leader also sees which end of the log the new owner looks
 up. Only a pause stores these offsets.
+
+A pause also delays the first assignment of a partition to which the group newly subscribes. Its end is then noted at
+the subscription, and the owner that looks up the end after the resume gets that offset (O12).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 
 from flyq.broker.services.context import LogContext
 from flyq.groups.assigned import assigned_to
 from flyq.host.concurrency.pacing import Paced
-from flyq.metadata.image.group_image import NO_MEMBERS, GroupState, MemberState, PartitionKey
+from flyq.metadata.image.group_image import NO_GROUP, GroupState, MemberState, PartitionKey, subscription_of
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import GroupsChanged, Record
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
+from flyq.model.messages.core import AT_LATEST
 from flyq.model.request import Peer
 
 LOOKUP_WAIT_MS = 60_000
@@ -29,7 +33,10 @@ SECOND_LOOKUP_MS = 2_000
 
 @dataclass(slots=True)
 class AssumedStart:
-    """What is known about one group's start in one partition. `client` is the owner's client ID and host."""
+    """What is known about one group's start in one partition.
+
+    `client` is the owner's client ID and host. `is_delayed` is set if a pause has delayed the first assignment.
+    """
 
     assigned_end: int
     member: bytes = b""
@@ -37,6 +44,7 @@ class AssumedStart:
     until_ms: int = 0
     target: int | None = None
     looked_up: int | None = None
+    is_delayed: bool = False
 
     @property
     def offset(self) -> int:
@@ -52,9 +60,16 @@ class AssumedStart:
             self.member, self.client = member.member_id, _client(member.client_id, member.host)
             self.until_ms, self.target = now_ms + LOOKUP_WAIT_MS, None
 
-    def observe(self, peer: Peer, target: int, offset: int, now_ms: int) -> None:
-        if now_ms > self.until_ms or _client(peer.client_id, peer.remote) != self.client:
-            return
+    def expects(self, peer: Peer, now_ms: int) -> bool:
+        """Whether a lookup by this client can be the one that sets the owner's position."""
+        return now_ms <= self.until_ms and _client(peer.client_id, peer.remote) == self.client
+
+    def limit(self, target: int, offset: int) -> int:
+        """Return the result of the owner's lookup, which must not skip the records that arrived during a pause."""
+        starts_at_end = target == AT_LATEST and self.target in (None, AT_LATEST)
+        return min(offset, self.assigned_end) if self.is_delayed and starts_at_end else offset
+
+    def observe(self, target: int, offset: int, now_ms: int) -> None:
         if self.target is None:
             self.target, self.looked_up, self.until_ms = target, offset, now_ms + SECOND_LOOKUP_MS
         elif target != self.target:
@@ -89,12 +104,37 @@ class AssumedStarts:
         for record in records or ():
             if isinstance(record, GroupsChanged):
                 for group_id, group in record.groups:
-                    old = before.groups.partitions[record.partition].groups.get(group_id) if before.groups else None
-                    members = NO_MEMBERS if old is None else old.members
-                    if group is not None and group.members is not members and not group.share:
-                        self._assign(after, group_id, group, group.members.changed_keys(members))
-                    if group is not None and group.pauses and group.pauses[-1].index > before.index:
-                        self.on_pause(after, group_id, group)
+                    if group is not None:
+                        old = before.groups.partitions[record.partition].groups.get(group_id) if before.groups else None
+                        self._group_changed(after, group_id, old or NO_GROUP, group)
+                        if group.pauses and group.pauses[-1].index > before.index:
+                            self.on_pause(after, group_id, group)
+
+    def _group_changed(self, image: MetadataImage, group_id: bytes, old: GroupState, group: GroupState) -> None:
+        if group.share:
+            return
+        if old.pauses and old.pauses is not group.pauses:
+            # A subscribed topic may have been created since the member joined.
+            self._delay(image, group_id, old, old.members.values())
+        if group.members is not old.members:
+            member_ids = group.members.changed_keys(old.members)
+            if group.pauses:
+                self._delay(image, group_id, group, filter(None, map(group.members.get, member_ids)))
+            self._assign(image, group_id, group, member_ids)
+
+    def _delay(self, image: MetadataImage, group_id: bytes, group: GroupState, members: Iterable[MemberState]) -> None:
+        """Note the starts in the paused partitions that these members subscribe to, but have never been assigned."""
+        names = {name for member in members for name in subscription_of(member)}
+        for topic in filter(None, map(image.topic, names)):
+            for number in range(len(topic.partitions)):
+                key = topic.topic_id, number
+                if key in group.offsets or group_id in self._starts.get(key, ()):
+                    continue
+                began = [pause.since_ms for pause in group.pauses if pause.covers(topic.name, number)]
+                if began and (start := self.get(group_id, key)) is not None:
+                    start.is_delayed = True
+                    if topic.created_ms >= min(began):
+                        start.assigned_end = 0
 
     def _assign(self, image: MetadataImage, group_id: bytes, group: GroupState, member_ids: set[bytes]) -> None:
         now_ms = self._context.wall_ms()
@@ -103,10 +143,15 @@ class AssumedStarts:
                 if key not in group.offsets and (start := self.get(group_id, key)) is not None:
                     start.assign(member, now_ms)
 
-    def offset_listed(self, partition: PartitionId, peer: Peer, target: int, offset: int) -> None:
-        """Note that a client has looked up the start or the end of a log."""
-        for start in self._starts.get(partition, {}).values():
-            start.observe(peer, target, offset, self._context.wall_ms())
+    def offset_listed(self, partition: PartitionId, peer: Peer, target: int, offset: int) -> int:
+        """Note that a client has looked up the start or the end of a log, and return the offset to respond with."""
+        now_ms = self._context.wall_ms()
+        starts = [start for start in self._starts.get(partition, {}).values() if start.expects(peer, now_ms)]
+        if (limited := min((start.limit(target, offset) for start in starts), default=offset)) < offset:
+            offset = max(limited, self._context.partitions.local(partition).log_start_offset)
+        for start in starts:
+            start.observe(target, offset, now_ms)
+        return offset
 
     async def prune(self) -> None:
         """Forget the starts of deleted topics, and of groups that have committed or have no members."""

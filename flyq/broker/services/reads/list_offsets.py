@@ -60,7 +60,8 @@ async def _find(context: LogContext, query: OffsetQuery, committed: bool, peer: 
         else:
             offset, timestamp = await _look_up(partition, query.at, committed, peer)
             if query.at in (AT_EARLIEST, AT_EARLIEST_LOCAL, AT_LATEST):
-                context.offset_listed(partition.id, peer, AT_LATEST if query.at == AT_LATEST else AT_EARLIEST, offset)
+                target = AT_LATEST if query.at == AT_LATEST else AT_EARLIEST
+                offset = context.offset_listed(partition.id, peer, target, offset)
             epoch = partition.epoch_at(offset) if offset < partition.log_end_offset else partition.leader_epoch
     except FlyqError as error:
         context.metrics.item_error("list_offsets", error.code)

@@ -12,6 +12,7 @@ from flyq.metadata.commands.commands import AddPartitions, CreateTopic, DeleteTo
 from flyq.metadata.commands.group_commands import (
     CommitKafkaOffsets,
     DeleteGroup,
+    DeleteOffsets,
     EndPause,
     ExpireOffsets,
     JoinGroup,
@@ -287,3 +288,15 @@ def test_a_paused_kafka_group_starts_at_zero_in_new_partitions(cluster, paused):
     cluster.ok(DeleteTopic(TOPIC, 50))
     cluster.ok(CreateTopic("t", 2, 1))
     assert offsets() == ({0: 0, 1: 0} if paused else {})
+
+
+@pytest.mark.parametrize("paused", [True, False])
+def test_a_paused_subscriber_that_has_never_committed_starts_at_zero_in_new_partitions(paused):
+    cluster = Upgraded()
+    cluster.classic(1, [])
+    cluster.ok(DeleteOffsets(G, [(TOPIC, 0)], cluster.index, 10))
+    assert not cluster.group().offsets
+    if paused:
+        cluster.pause()
+    cluster.ok(AddPartitions(TOPIC, 5, 4))
+    assert {key[1]: entry.offset for key, entry in cluster.group().offsets.items()} == ({4: 0} if paused else {})
