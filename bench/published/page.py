@@ -79,7 +79,7 @@ def _python(results: Results) -> str:
 
 def _headline_table(results: Results, title: str, compares_clients: bool) -> str:
     lines = [line for line in LINES if line.headline and line.compares_clients == compares_clients]
-    rows = [[line.headline, *_cells(results, line, False)] for line in lines]
+    rows = [[line.headline, *_cells(results, line, False)] for line in lines if results.has(line.rows)]
     return markdown_table((title, "FlyQ", "Kafka", "FlyQ compared"), rows, {1, 2})
 
 

@@ -87,10 +87,10 @@ def _with_defaults(label: str, action: str, headline: str = "") -> Line:
     return Line(label, _fleet(action, _ONE_FSYNC), _fleet(action, _ONE)._replace(system="kafka"), headline=headline)
 
 
-def _both_flush(label: str, action: str) -> Line:
+def _both_flush(label: str, action: str, headline: str = "") -> Line:
     """Compare one broker of each system at equal durability. FlyQ flushes a commit whatever its topic's policy."""
     own = _fleet(action, _ONE if action.startswith("commit") else _ONE_FSYNC)
-    return Line(f"{label} with fsync", own, _fleet(action, _ONE_FSYNC)._replace(system="kafka"))
+    return Line(f"{label} with fsync", own, _fleet(action, _ONE_FSYNC)._replace(system="kafka"), headline=headline)
 
 
 def _by_flush_time(label: str, action: str, on_own_disk: Setup) -> tuple[Line, ...]:
@@ -162,19 +162,20 @@ _SMALL_CLIENTS = (
     _on_both("4 readers replaying 10 kB records", _fleet("replay-4", _ONE)),
     _on_both("Delivery time to 20 groups, median", _fleet("follow-20-500", _ONE), "p50"),
 )
+_ONE_PRODUCER, _ONE_GROUP = "One producer, one record at a time", "One group committing offsets"
 _FEW_CLIENTS = (
-    _on_both(
-        "One producer", _fleet("produce-1", _ONE), headline="One producer, one record at a time (neither flushes)"
-    ),
-    _with_defaults(
-        "One producer (only FlyQ flushes)", "produce-1", "One producer, one record at a time (only FlyQ flushes)"
-    ),
-    _both_flush("One producer", "produce-1"),
+    _on_both("One producer", _fleet("produce-1", _ONE)),
+    _with_defaults("One producer (only FlyQ flushes)", "produce-1", f"{_ONE_PRODUCER} (defaults: only FlyQ flushes)"),
+    _both_flush("One producer", "produce-1", f"{_ONE_PRODUCER} (both flush)"),
     _on_both("12 producers", _fleet("produce-12", _ONE)),
     _with_defaults("12 producers (only FlyQ flushes)", "produce-12"),
     _both_flush("12 producers", "produce-12"),
-    _on_both("One group committing offsets (only FlyQ flushes)", _fleet("commit-1", _ONE)),
-    _both_flush("One group committing offsets", "commit-1"),
+    _on_both(
+        f"{_ONE_GROUP} (only FlyQ flushes)",
+        _fleet("commit-1", _ONE),
+        headline=f"{_ONE_GROUP} (defaults: only FlyQ flushes)",
+    ),
+    _both_flush(_ONE_GROUP, "commit-1", f"{_ONE_GROUP} (both flush)"),
     _on_both("8 groups committing offsets (only FlyQ flushes)", _fleet("commit-8", _ONE)),
     _both_flush("8 groups committing offsets", "commit-8"),
 )
@@ -311,7 +312,7 @@ STAGES = (
         *(Group(line.rows, 25, warm_up=4, seconds=2) for line in _PINNED),
         Group(_rows("1n", "produce-1"), 145, warm_up=15, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n", "produce-12"), 60, warm_up=8, seconds=2),
-        Group(_rows("1n", "commit-1"), 50, warm_up=10, seconds=2),
+        Group(_rows("1n", "commit-1"), 110, warm_up=10, seconds=_HEADLINE_SECONDS),
         Group(_rows("1n", "commit-8"), 50, warm_up=10, seconds=2),
         Group(_rows("1n", "follow-20-500"), 40, warm_up=15, seconds=2),
         Group(_rows("1n", "replay-4"), 40, warm_up=8, seconds=2),

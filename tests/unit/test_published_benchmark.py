@@ -28,7 +28,6 @@ from bench.published.plan import (
     LINES,
     MANY_PRODUCERS,
     MANY_PRODUCERS_ON_PLAIN_INSTALL,
-    NEW_ROWS,
     ROWS,
     SECTIONS,
     SIZING,
@@ -306,11 +305,16 @@ def test_the_chart_draws_a_loss_as_large_as_the_same_gain() -> None:
     assert math.isclose(float(loss), float(gain)) and float(loss) > 0
 
 
-def test_the_manual_leaves_out_only_new_rows_that_have_no_run(tmp_path) -> None:
+def test_the_manual_leaves_out_only_new_rows_that_have_no_run(tmp_path, monkeypatch) -> None:
     results, path = make_whole_run({}), tmp_path / "results.json"
-    section = next(section for section in SECTIONS if any(NEW_ROWS[0] in line.rows for line in section.lines))
+    section = next(section for section in SECTIONS if MANY_PRODUCERS in section.lines)
+    new = next(line for line in section.lines if line.headline.startswith("50 groups"))
     whole = page.table(section, results).splitlines()
-    del results.runs[str(NEW_ROWS[0])]
+    del results.runs[str(new.reference)]
     path.write_bytes(msgspec.json.encode(results))
+    with pytest.raises(ValueError, match="cannot be published"):
+        page.load(path)
+    monkeypatch.setattr(page, "NEW_ROWS", (new.reference,))
     assert len(page.table(section, page.load(path)).splitlines()) == len(whole) - 1
+    assert new.headline not in page.headlines(page.load(path))
     assert results.refusals(ROWS)  # a new run must have every row
