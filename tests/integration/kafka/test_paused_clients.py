@@ -59,6 +59,12 @@ async def next_record(consumer):
     return await asyncio.to_thread(consumer.poll, TIMEOUT)
 
 
+async def outcome(polling):
+    """Pytest cannot print the message for a partition's end, so return only its error and offset."""
+    record = await polling
+    return record.error(), record.offset()
+
+
 @pytest.mark.slow
 async def test_a_group_at_latest_that_has_never_committed_skips_nothing(client):
     client, settings = client
@@ -68,8 +74,7 @@ async def test_a_group_at_latest_that_has_never_committed_skips_nothing(client):
         assert (await client.admin.pause_group("g", reason="a test")).state == "paused"
         await send(client, 2)
         await client.admin.resume_group("g")
-        record = await polling
-        assert (record.error(), record.offset()) == (None, 3)
+        assert await outcome(polling) == (None, 3)
 
 
 async def pause_stopped_group(client):
@@ -104,8 +109,7 @@ async def test_a_subscription_during_a_pause_starts_where_it_would_without_the_p
         await until_subscribed(client, "t")
         await send(client, 2)
         await client.admin.resume_group("g")
-        record = await polling
-        assert (record.error(), record.offset()) == (None, first)
+        assert await outcome(polling) == (None, first)
 
 
 @pytest.mark.slow
@@ -121,8 +125,7 @@ async def test_a_topic_that_is_created_during_a_pause_is_read_from_its_start(cli
         polling = asyncio.create_task(next_record(consumer))
         await until_subscribed(client, "new")
         await client.admin.resume_group("g")
-        record = await polling
-        assert (record.error(), record.offset()) == (None, 0)
+        assert await outcome(polling) == (None, 0)
 
 
 @pytest.mark.slow
