@@ -78,7 +78,7 @@ CASES: dict[str, Callable[[Subjects], m.Message]] = {
     "api_versions": lambda _: m.ApiVersionsRequest(forward=False),
     "check_access": lambda _: s.CheckAccessRequest(f"User:{OPERATOR}", Operation.READ, ResourceKind.TOPIC, LONG_TOPIC),
     "dead_letter_history": lambda _: DeadLetterHistoryRequest(LONG_TOPIC),
-    "describe_acls": lambda _: s.DescribeAclsRequest(extended=True),
+    "describe_acls": lambda _: s.DescribeAclsRequest(),
     "describe_broker": lambda _: DescribeBrokerRequest(metrics=True),
     "describe_cluster": lambda _: c.DescribeClusterRequest(),
     "describe_compaction": lambda _: DescribeCompactionRequest(),
@@ -105,7 +105,7 @@ CASES: dict[str, Callable[[Subjects], m.Message]] = {
     "describe_transactions": lambda _: t.DescribeTransactionsRequest(),
     "describe_transactions: active": lambda _: t.DescribeTransactionsRequest(active_only=True),
     "describe_users": lambda _: s.DescribeUsersRequest(),
-    "export_metadata": lambda _: bk.ExportMetadataRequest(parked=True),
+    "export_metadata": lambda _: bk.ExportMetadataRequest(),
     "export_records: long log": lambda on: bk.ExportRecordsRequest(
         *on.pairs(LONG_TOPIC)[0], on.middle_offset, cut=on.raft_index
     ),

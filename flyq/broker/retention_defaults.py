@@ -3,8 +3,9 @@
 A broker *remembers* its own earlier `log` settings, and *follows* those that the other brokers configure now. It asks
 them when it starts, and whenever one of them has started.
 
-A DESCRIBE_RETENTION request has the body `[true]`, and its response is a `_Response`. With the body `[]`, as in 0.11.0,
-the response has only the first two fields.
+A DESCRIBE_RETENTION request has the body `[true]`, and its response is a `_Response`. Releases before 0.12.0 send the
+body `[]`, and their responses have only the first two fields. That identifies such a broker, for which an error is
+logged. Its settings are still exchanged, so that a mistaken upgrade deletes no records.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import FlyqError
 from flyq.model.limits import OFFSETS_RETENTION_MS
+from flyq.model.releases import outdated_peer_text
 from flyq.model.settings.retention_changes import RETENTION_KEYS
 from flyq.model.settings.topic_config import effective_values, field_name
 from flyq.replica.peers.calls import Method
@@ -68,6 +70,7 @@ class RetentionDefaults:
         """Whether the broker has no partitions yet, so that no value can delete records that its default has kept."""
         self._known: dict[int, int] = {}
         """By broker, the incarnation whose complete response this one has received."""
+        self._outdated_peers: set[int] = set()
 
     def load(self, *, has_partitions: bool) -> None:
         """Add the stored settings, and remember the configured ones.
@@ -149,10 +152,16 @@ class RetentionDefaults:
             except (FlyqError, msgspec.ValidationError) as error:
                 _log.debug("broker %d did not report its retention: %s", peer, error)
             else:
+                self._log_if_outdated(peer, responses[peer])
                 self._note(peer, responses[peer], image)
 
         await asyncio.gather(*(ask(peer) for peer in peers if peer != self._settings.broker_id))
         return dict(sorted(responses.items()))
+
+    def _log_if_outdated(self, peer: int, response: _Response) -> None:
+        if response.published is None and peer not in self._outdated_peers:
+            self._outdated_peers.add(peer)
+            _log.error("%s", outdated_peer_text(peer))
 
     def _note(self, peer: int, response: _Response, image: MetadataImage) -> None:
         """A broker's own word replaces everything. Another's replaces only that about an earlier incarnation."""

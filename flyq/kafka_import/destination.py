@@ -69,8 +69,7 @@ class Destination:
 
     async def open(self, topic: TopicCopy) -> None:
         epoch = max(copy.last_epoch for copy in topic.partitions)
-        # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
-        opening = b.Opening(epoch, raise_feature_level=True)
+        opening = b.Opening(epoch)
         request = b.RestoreTopicRequest(topic.new, topic.marker, topic.topic_id, opening=opening)
         await self._remote.call(apis.RESTORE_TOPIC, request)
         topic.is_open = True

@@ -169,7 +169,7 @@ class ClientConnection(FrameConnection):
         if is_too_old(version := response.broker_version):
             raise UnsupportedVersion(
                 f"the broker at {self.address} runs FlyQ {version}; this client needs {OLDEST_RELEASE} or later; "
-                f"upgrade the brokers first, or use the client of FlyQ {OLDEST_RELEASE} until then"
+                f"upgrade the brokers first, or use the client of FlyQ {version} until then"
             )
         self.hello, self.principal = response, response.principal
 

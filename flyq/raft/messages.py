@@ -156,14 +156,6 @@ class TermQuery(_Wire, frozen=True):
     nonce: U62
 
 
-class TermReply(_Wire, frozen=True):
-    """The response of a node of 0.11.0 to a `TermQuery`. It is ignored, and never sent."""
-
-    term: U62
-    nonce: U62
-    rejoin: bool
-
-
 class RejoinDemand(_Wire, frozen=True):
     """Requires the receiver to rejoin, because the receiver runs on an older copy of its data directory (RF19).
 
@@ -185,7 +177,6 @@ Message: TypeAlias = (
     | SnapshotReply
     | TimeoutNow
     | TermQuery
-    | TermReply
     | RejoinDemand
 )
 
@@ -218,7 +209,7 @@ _TYPES: dict[int, type[_Wire]] = {
     7: SnapshotReply,
     8: TimeoutNow,
     9: TermQuery,
-    10: TermReply,
+    # 10 is reserved: releases up to 0.11.0 sent it in response to a `TermQuery`.
     11: RejoinDemand,
 }
 _TYPE_IDS: dict[type[Any], int] = {kind: number for number, kind in _TYPES.items()}

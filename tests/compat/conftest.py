@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from flyq.model.releases import OLDEST_RELEASE
+from flyq.model.releases import LAST_LOW_LEVEL_RELEASE
 from tests.compat.versions import PREVIOUS, RELEASES, Version, shared_release
 from tests.support.plugins.once import BuildOnce
 
@@ -29,6 +29,6 @@ def previous(extract: Callable[[str], Version]) -> Version:
 
 
 @pytest.fixture
-def oldest(extract: Callable[[str], Version]) -> Version:
-    """The oldest release whose brokers and clients are accepted. It can have a low feature level, and no registry."""
-    return extract(OLDEST_RELEASE)
+def last_low_level(extract: Callable[[str], Version]) -> Version:
+    """The release through which a rolling upgrade from a low feature level goes. Its brokers are not accepted."""
+    return extract(LAST_LOW_LEVEL_RELEASE)

@@ -15,7 +15,6 @@ from tests.support.clusters.cluster import Node, ProcessCluster
 pytestmark = pytest.mark.slow
 
 PARTITIONS = 30
-"""Each broker leads more partitions than a client searches at once on a broker of the oldest accepted release."""
 RECORDS = 2 * PARTITIONS
 
 
@@ -33,8 +32,8 @@ async def values(cluster: ProcessCluster, node: Node, token: str, route: str, **
             query["cursor"] = page["cursor"]
 
 
-async def test_browsing_during_a_rolling_upgrade(oldest: Version, tmp_path: Path) -> None:
-    async with deploy(oldest, tmp_path, "cluster") as cluster:
+async def test_browsing_during_a_rolling_upgrade(previous: Version, tmp_path: Path) -> None:
+    async with deploy(previous, tmp_path, "cluster") as cluster:
         assert await cluster.nodes[1].stop() == 0
         await start(CURRENT, cluster.nodes[1])
         client = await cluster.client()
@@ -55,13 +54,11 @@ async def test_browsing_during_a_rolling_upgrade(oldest: Version, tmp_path: Path
             assert [int(record.value) async for record in consumer.backwards(RECORDS, *tps)] == newest_first
 
         settings = ("--config", cluster.directory / "client.toml")
-        printed = await oldest.run("flyq", "tail", "t", "-n", RECORDS, *settings)
+        printed = await previous.run("flyq", "tail", "t", "-n", RECORDS, *settings)
         assert list(map(int, printed.split())) == newest_first[::-1]
-        printed = await oldest.run("flyq", "consume", "t", "--where", "key=k3", "--order", "newest", *settings)
+        printed = await previous.run("flyq", "consume", "t", "--where", "key=k3", "--order", "newest", *settings)
         assert list(map(int, printed.split())) == matches
 
         for node in (cluster.nodes[1], cluster.nodes[2]):  # each forwards to leaders of both versions
             assert await values(cluster, node, token, "records", backwards=1, limit=25) == newest_first
-            # An old broker returns one partition after another.
-            expected = matches if node is cluster.nodes[1] else sorted(matches, key=lambda n: n % PARTITIONS)
-            assert await values(cluster, node, token, "lookup", field="key", value="k3") == expected
+            assert await values(cluster, node, token, "lookup", field="key", value="k3") == matches

@@ -33,8 +33,8 @@ async def write_then_read(cluster: ProcessCluster, partitions: int, value: bytes
         assert [(await consumer.getone()).value for _ in range(partitions)] == [value] * partitions
 
 
-async def test_start_offsets_across_a_rolling_upgrade(oldest: Version, tmp_path: Path) -> None:
-    async with deploy(oldest, tmp_path, "cluster", at_lowest_level=True) as cluster, asyncio.timeout(TIMEOUT):
+async def test_start_offsets_across_a_rolling_upgrade(previous: Version, tmp_path: Path) -> None:
+    async with deploy(previous, tmp_path, "cluster") as cluster, asyncio.timeout(TIMEOUT):
         client = await cluster.client()
         await client.admin.create_topics({"t": {"num_partitions": 1}})
         for partitions, node in enumerate(cluster.nodes.values(), 2):

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from flyq.model.feature_levels import BASE_LEVEL, HIGHEST_LEVEL
-from flyq.model.releases import OLDEST_RELEASE, UPGRADE_PROCEDURE, is_too_old
+from flyq.model.releases import OLDEST_RELEASE, UPGRADE_PROCEDURE, is_too_old, outdated_peer_text
 from tests.compat.checks import assert_healthy, dump, feature_level
 from tests.compat.deployment import deploy, launch, replace, start
 from tests.compat.versions import CURRENT, RELEASES, TIMEOUT, on_releases
@@ -52,7 +52,7 @@ def test_only_the_releases_before_the_oldest_accepted_one_are_refused():
 
 
 @on_releases(pytest.param("0.1.0", marks=pytest.mark.heavy), "0.8.0")
-async def test_a_broker_that_skipped_a_release_waits_and_can_go_through_it(release, oldest, tmp_path):
+async def test_a_broker_that_skipped_a_release_waits_and_can_go_through_it(release, last_low_level, previous, tmp_path):
     async with deploy(release, tmp_path, "cluster") as cluster:
         await release.run("application", "populate", tmp_path)
         before, level = await dump(release, cluster), await feature_level(cluster)
@@ -69,9 +69,10 @@ async def test_a_broker_that_skipped_a_release_waits_and_can_go_through_it(relea
         assert await feature_level(cluster) == level
 
         assert await one.stop() == 0
-        await start(oldest, one)
+        await start(last_low_level, one)
         await cluster.in_sync()
-        await replace(cluster, oldest, two, three)
+        await replace(cluster, last_low_level, two, three)
+        await replace(cluster, previous, one, two, three)
         await replace(cluster, CURRENT, one)
         assert await feature_level(cluster) == BASE_LEVEL
         assert await dump(CURRENT, cluster) == before
@@ -115,6 +116,18 @@ async def test_a_journal_replays_as_at_its_own_level(release, tmp_path):
         await start(CURRENT, node)
         assert {topic.name for topic in await client.admin.list_topics()} == {"orders", "__consumer_offsets"}
         assert await has_no_groups(client)
+
+
+@on_releases("0.11.0")
+async def test_each_broker_of_the_last_refused_release_is_named_once(release, tmp_path):
+    async with deploy(release, tmp_path, "cluster") as cluster:
+        one, two, three = cluster.nodes.values()
+        await replace(cluster, CURRENT, one)
+        errors = [outdated_peer_text(node.node_id) for node in (two, three)]
+        await cluster.until(lambda: all(error in one.log.read_text() for error in errors), "it names the others")
+        await replace(cluster, release, two)
+        lines = [line for line in one.log.read_text().splitlines() if UPGRADE_PROCEDURE in line]
+        assert len(lines) == 2 and all("ERROR" in line for line in lines)
 
 
 @on_releases(pytest.param("0.9.0", marks=pytest.mark.heavy), "0.10.0")

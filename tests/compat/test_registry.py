@@ -7,16 +7,13 @@ import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-import aiohttp
 import pytest
 
 from flyq import TopicPartition, codecs
-from flyq.model.messages.core import AlterTopicsRequest, TopicAlteration, TopicsResponse
-from flyq.protocol import apis
 from tests.compat.deployment import deploy, replace, start
-from tests.compat.versions import CURRENT, Version
-from tests.support.clusters.cluster import Node, ProcessCluster
-from tests.support.registry import Registry, framed, record
+from tests.compat.versions import CURRENT, Version, on_releases
+from tests.support.clusters.cluster import ProcessCluster
+from tests.support.registry import Registry, record
 
 
 @contextlib.asynccontextmanager
@@ -33,13 +30,14 @@ async def running(version: Version, directory: Path) -> AsyncIterator[ProcessClu
 
 
 @pytest.mark.slow
-async def test_a_write_that_an_old_leader_accepted_stops_registrations(oldest, previous, tmp_path):
+@on_releases("0.11.0")
+async def test_a_write_that_an_old_leader_accepted_stops_registrations(release, previous, tmp_path):
     async with running(previous, tmp_path / "cluster") as cluster:
         first = await Registry(cluster.nodes[1].address).register("ours", record("ours"))
         old = await cluster.leader("_schemas")
         registry, client = Registry(cluster.others(old)[0].address), await cluster.client()
         await replace(cluster, CURRENT, *cluster.others(old))
-        await replace(cluster, oldest, old)
+        await replace(cluster, release, old)
         await client.admin.elect_leaders([TopicPartition("_schemas", 0)])
         await cluster.leader("_schemas", excluding=cluster.others(old))
 
@@ -55,37 +53,6 @@ async def test_a_write_that_an_old_leader_accepted_stops_registrations(oldest, p
         assert await registry.error("POST", "/subjects/next/versions", record("next"), "external") == 42205
         await registry.set_owner("flyq")
         assert await registry.register("next", record("next")) > first + 1
-
-
-@pytest.mark.heavy
-async def test_an_old_broker_neither_validates_nor_hides_records(oldest, previous, tmp_path, caplog):
-    async with running(previous, tmp_path / "cluster") as cluster:
-        value = framed(await Registry(cluster.nodes[1].address).register("t-value", record("a")))
-        new = await cluster.leader("_schemas")
-        client = await cluster.client()
-        await client.admin.create_topics({"t": {"num_partitions": 3, "configs": {"index.secondary": "json:a"}}})
-        old = cluster.others(new)[0]
-        await replace(cluster, CURRENT, *cluster.others(old))
-        await replace(cluster, oldest, old)
-        await client.admin.elect_leaders([TopicPartition("_schemas", 0)])
-        await client.admin.elect_leaders([TopicPartition("t", number) for number in range(3)])
-        await cluster.until(lambda: _leads(cluster, old), "the old broker leads")
-        async with client.producer() as producer:
-            for number in range(3):
-                await producer.send_and_wait("t", value, partition=number)
-
-        assert len([found async for found in client.lookup("t", "json:a", "1")]) == 2
-        assert "finish the upgrade" in caplog.text
-        async with aiohttp.request("GET", f"http://{new.address}/v1/topics/t/lookup?field=json:a&value=1") as response:
-            page = await response.json()
-        assert len(page["records"]) == 2 and [row["records"] for row in page["undecoded"]] == [None]
-        connection = await cluster.open(new, 30)
-        try:
-            request = AlterTopicsRequest([TopicAlteration("t", {"validators": "schema"})])
-            (result,) = (await connection.call(apis.ALTER_TOPICS, request, TopicsResponse, timeout=30)).topics
-        finally:
-            connection.abort()
-        assert f"broker {old.node_id} lacks schema" in result.message
 
 
 @pytest.mark.slow
@@ -108,7 +75,3 @@ async def test_a_nested_message_after_a_map_keeps_its_meaning(extract, tmp_path:
         await replace(cluster, CURRENT, node)
         assert await values() == [{"paid": 5}]
         assert await Registry(node.address).register("t-value", file) == schema_id
-
-
-async def _leads(cluster: ProcessCluster, node: Node) -> bool:
-    return any(tp.topic == "t" and it.leader == node.node_id for tp, it in (await cluster.partitions()).items())

@@ -64,10 +64,10 @@ async def force_snapshot(cluster: ProcessCluster) -> None:
 @on_releases(*TRANSACTION_RELEASES)
 @pytest.mark.parametrize(("kind", "shutdown"), [("standalone", "snapshot"), ("cluster", "kill")])
 async def test_released_transactions_continue(
-    release: Version, oldest: Version, previous: Version, tmp_path: Path, kind: str, shutdown: str
+    release: Version, previous: Version, tmp_path: Path, kind: str, shutdown: str
 ) -> None:
     async with deploy(release, tmp_path, kind, kafka=True) as cluster:
-        async with open_transactions(oldest, cluster) as producers:  # it must outlast the upgrade
+        async with open_transactions(previous, cluster) as producers:  # it must outlast the upgrade
             before = await dump(release, cluster, OPEN)
             assert len(before["ids"]) == 6
             for name, found in before["ids"].items():

@@ -13,7 +13,7 @@ import pytest
 from flyq.cli.produce.record_lines import parse_json
 from flyq.model.errors import InvalidRequest, NotLeader
 from flyq.model.feature_levels import BASE_LEVEL, HIGHEST_LEVEL
-from flyq.model.releases import OLDEST_RELEASE, UPGRADE_PROCEDURE
+from flyq.model.releases import UPGRADE_PROCEDURE
 from tests.compat.checks import assert_healthy, dump, feature_level, slow_down, wait_for_progress
 from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import (
@@ -54,7 +54,7 @@ async def test_released_data_opens_intact(release: Version, tmp_path: Path, kind
         await assert_healthy(cluster)
 
 
-@on_releases(PREVIOUS, pytest.param(OLDEST_RELEASE, marks=pytest.mark.heavy))
+@on_releases(PREVIOUS)
 @pytest.mark.parametrize("released", ["client", "broker"])
 async def test_client_and_cli_across_versions(release: Version, tmp_path: Path, released: str) -> None:
     client, broker = (release, CURRENT) if released == "client" else (CURRENT, release)
@@ -62,7 +62,7 @@ async def test_client_and_cli_across_versions(release: Version, tmp_path: Path, 
     async def cli(line: str) -> str:
         return await client.run("flyq", *line.split(), "--config", tmp_path / "client.toml")
 
-    async with deploy(broker, tmp_path, "cluster", at_lowest_level=True) as cluster:
+    async with deploy(broker, tmp_path, "cluster") as cluster:
         await client.run("application", "populate", tmp_path)
         assert await dump(client, cluster) == await dump(broker, cluster)
         await client.run("application", "resume", tmp_path)
@@ -91,35 +91,32 @@ async def doctor_on_versions(cluster: ProcessCluster) -> tuple[str, str]:
     return finding["severity"], finding["seen"]
 
 
-@pytest.mark.parametrize(
-    ("release", "at_lowest_level"),
-    [(PREVIOUS, False), *(pytest.param(name, True, marks=pytest.mark.heavy) for name in (OLDEST_RELEASE, "0.3.0"))],
-    indirect=["release"],
-)
+@on_releases(PREVIOUS, *(pytest.param(name, marks=pytest.mark.heavy) for name in ("0.11.0", "0.3.0")))
 async def test_rolling_upgrade_under_load(
-    release: Version, previous: Version, oldest: Version, tmp_path: Path, at_lowest_level: bool
+    release: Version, previous: Version, last_low_level: Version, tmp_path: Path
 ) -> None:
-    """`release` creates the cluster, which is upgraded from the previous or the oldest accepted release."""
-    older = previous if release == previous else oldest
+    """`release` creates the cluster, which reaches the previous release before the load starts."""
     clients = [(CURRENT, "kafka_application")]
-    clients += itertools.product([older, CURRENT], ["application", "transaction_application"])
+    clients += itertools.product([previous, CURRENT], ["application", "transaction_application"])
     async with (
-        deploy(release, tmp_path, "cluster", kafka=True, at_lowest_level=at_lowest_level) as cluster,
+        deploy(release, tmp_path, "cluster", kafka=True, at_lowest_level=True) as cluster,
         contextlib.AsyncExitStack() as stack,
     ):
         await release.run("application", "populate", tmp_path)
         before = await dump(release, cluster)
         one, two, three = cluster.nodes.values()
-        if release != older:
-            await replace(cluster, older, one, two, three)
+        if release not in (last_low_level, previous):
+            await replace(cluster, last_low_level, one, two, three)
+        if release != previous:
+            await replace(cluster, previous, one, two, three)
         loads = [
             await stack.enter_async_context(version.spawn_forked(module, "load", tmp_path, f"load-{number}"))
             for number, (version, module) in enumerate(clients)
         ]
         await wait_for_progress(*loads)
-        assert (await feature_level(cluster) < BASE_LEVEL) == at_lowest_level
+        assert await feature_level(cluster) == BASE_LEVEL
         # The first broker is rolled back once, after it has led the metadata as the current version.
-        for node, version in ((one, CURRENT), (one, older), (two, CURRENT), (one, CURRENT), (three, CURRENT)):
+        for node, version in ((one, CURRENT), (one, previous), (two, CURRENT), (one, CURRENT), (three, CURRENT)):
             assert await node.stop() == 0
             await wait_for_progress(*loads)
             slow_down(*loads)
@@ -131,12 +128,12 @@ async def test_rolling_upgrade_under_load(
                 await check_pauses_are_refused(cluster)
             await wait_for_progress(*loads)
             if node is two:
-                assert await doctor_on_versions(cluster) == ("warning", f"{older.name}: 1, 3; {CURRENT.name}: 2")
+                assert await doctor_on_versions(cluster) == ("warning", f"{previous.name}: 1, 3; {CURRENT.name}: 2")
         for load in loads:
             load.stdin.close()
             assert await asyncio.wait_for(load.wait(), TIMEOUT) == 0
-        assert await dump(older, cluster) == before
-        await older.run("application", "resume", tmp_path)
+        assert await dump(previous, cluster) == before
+        await previous.run("application", "resume", tmp_path)
         await assert_healthy(cluster)
         assert await doctor_on_versions(cluster) == ("ok", f"{CURRENT.name} on all brokers")
         assert not any(UPGRADE_PROCEDURE in node.log.read_text() for node in (one, two, three))

@@ -19,6 +19,7 @@ import application
 import kafka_application
 
 import flyq
+import flyq.net.client
 from flyq.errors import TransactionAborted
 
 INPUT, OUTPUTS = "transfers", ("debits", "credits")
@@ -226,6 +227,8 @@ async def check_exactness(client: flyq.Client, topic: str, copy: str, committed:
 
 async def main(action: str, directory: str, *arguments: str) -> None:
     actions = {"hold": hold, "take_over": take_over, "dump": dump, "load": load}
+    if action == "hold":  # One client must work both with a broker of any release and with its upgraded successor.
+        flyq.net.client.is_too_old = lambda version: False
     async with flyq.connect(**application.options(Path(directory))) as client:
         await actions[action](client, Path(directory), *arguments)
 

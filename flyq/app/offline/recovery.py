@@ -22,7 +22,7 @@ from flyq.metadata.commands.commands import (
 from flyq.metadata.image.image import Endpoint, MetadataImage
 from flyq.model.errors import UsageError
 from flyq.model.feature_levels import BASE_LEVEL
-from flyq.model.releases import OLDEST_RELEASE
+from flyq.model.releases import LAST_LOW_LEVEL_RELEASE
 from flyq.raft.store import offline
 from flyq.raft.store.store import STANDALONE_FILE
 from flyq.storage.datadir.directory import raise_directory_format, read_directory_meta, translate_os_errors
@@ -91,7 +91,8 @@ def recover_cluster(
         if outdated := lost.intersection(image.brokers_below(BASE_LEVEL)):
             raise UsageError(
                 f"lost broker {min(outdated)} last ran a release without feature level {BASE_LEVEL}, so the survivors "
-                f"would wait for it; recover with FlyQ {OLDEST_RELEASE}, decommission or replace it, and then upgrade"
+                f"would wait for it; recover with FlyQ {LAST_LOW_LEVEL_RELEASE}, decommission or replace it, "
+                "and then upgrade"
             )
         log = offline.describe(fs, raft_dir, meta.cluster_id)
         if log.superseded:

@@ -308,8 +308,7 @@ class BackupRun:
 
     async def _record(self, manifest: Manifest) -> None:
         """Update the cluster's last-backup metric. The backup is complete even if this fails."""
-        # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
-        request = RecordBackupRequest(manifest.backup_id, raise_feature_level=True)
+        request = RecordBackupRequest(manifest.backup_id)
         try:
             await self._remote.call(apis.RECORD_BACKUP, request)
         except FlyqError as error:

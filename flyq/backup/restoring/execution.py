@@ -115,9 +115,7 @@ class RestoreRun:
         if not self._plan.standby:
             await self._finish(topics, additions)
         elif not self.failures:
-            record = b.RecordBackupRequest(
-                self._plan.backup_id, raise_feature_level=True, created_ms=self._plan.created_ms
-            )
+            record = b.RecordBackupRequest(self._plan.backup_id, created_ms=self._plan.created_ms)
             await remote.call(apis.RECORD_BACKUP, record)
 
     async def _finish(self, topics: list[TopicPlan], additions: b.ClusterMetadata) -> None:
@@ -191,7 +189,6 @@ class RestoreRun:
         """A final restore ends the standby here, because no later backup could fill the holes that it writes."""
         backup_id = None if self._plan.standby else topic.marker
         update = b.StandbyUpdate(copy.marker, topic.new.configs, topic.new.partitions, backup_id)
-        update.failover = topic.new.name in self._plan.awaited
         request = b.AlterStandbyRequest(copy.topic.topic_id, update, validate_only=validate_only)
         with _named_errors(topic):
             await self._remote.call(apis.ALTER_STANDBY, request)

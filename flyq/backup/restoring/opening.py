@@ -9,8 +9,7 @@ from flyq.model.messages.backup import Opening, RestoreRisks
 def opening_of(manifest: Manifest) -> Opening:
     """Backups before 0.9 lack the metadata's epoch, and have only those of their records."""
     of_records = max((file.last_epoch for file in manifest.files()), default=0)
-    # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
-    return Opening(max(manifest.metadata.leader_epoch, of_records), manifest.created_ms, raise_feature_level=True)
+    return Opening(max(manifest.metadata.leader_epoch, of_records), manifest.created_ms)
 
 
 def restart_advice(risks: RestoreRisks, *, has_gap: bool) -> list[str]:

@@ -153,7 +153,6 @@ class SlowBrokerMonitor:
         """Send the last measurements to the other brokers. Returns the calls to those that are not fenced."""
         report = msgspec.structs.replace(
             self._measured,
-            auto_demote=True,
             suspensions=self._suspensions.report(now),
             stopping=shared.incarnation if self._is_stopping else None,
         )

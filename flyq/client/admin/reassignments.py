@@ -109,10 +109,7 @@ class ReassignmentAdmin(PartitionAdmin):
             The number of `__consumer_offsets` partitions that got another coordinator.
         """
         timeout_ms = to_ms(timeout_ms)
-        # A broker of 0.11.0 may be at a low feature level, and raises it only on request.
-        request = r.SpreadCoordinatorsRequest(
-            raise_feature_level=True, timeout_ms=timeout_ms, validate_only=validate_only
-        )
+        request = r.SpreadCoordinatorsRequest(timeout_ms=timeout_ms, validate_only=validate_only)
         return (await self._executor.write(apis.SPREAD_COORDINATORS, request, timeout_ms)).moved
 
     async def plan_reassignments(

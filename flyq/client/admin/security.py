@@ -253,7 +253,7 @@ class SecurityAdmin(BaseAdmin):
         acls: list[Acl] = []
         after: s.AclInfo | None = None
         while True:
-            page = await self._executor.read(apis.DESCRIBE_ACLS, s.DescribeAclsRequest(after, True))
+            page = await self._executor.read(apis.DESCRIBE_ACLS, s.DescribeAclsRequest(after))
             acls += map(_acl, page.acls)
             if not page.more:
                 return acls

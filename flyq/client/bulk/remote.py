@@ -137,11 +137,10 @@ class Remote:
 
     async def _pages(self, connection: Connection) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
         """Read all pages at one Raft index, so that they include all or none of a transaction's offsets (T12)."""
-        request = b.ExportMetadataRequest(parked=True, revocations=True, tiered=True)
-        response, data = await self._request(connection, apis.EXPORT_METADATA, request)
+        response, data = await self._request(connection, apis.EXPORT_METADATA, b.ExportMetadataRequest())
         first, metadata = response, msgspec.json.decode(data, type=b.ClusterMetadata)
         while response.next_page:
-            request = b.ExportMetadataRequest(response.next_page, index=first.index, parked=True)
+            request = b.ExportMetadataRequest(response.next_page, index=first.index)
             response, data = await self._request(connection, apis.EXPORT_METADATA, request)
             metadata.groups += msgspec.json.decode(data, type=b.ClusterMetadata).groups
         return first, metadata

@@ -30,12 +30,10 @@ from flyq.model.messages.core import READ_COMMITTED
 from flyq.model.messages.lookup import (
     DEFAULT_START,
     SEARCH_COMPLETE,
-    TOO_OLD_TO_DECODE,
     LookupPartition,
     LookupRequest,
     LookupResponse,
     LookupResult,
-    decodes_values,
 )
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
@@ -98,16 +96,13 @@ class _PartitionMatches(Stream):
         self._end = -1
         self.omission = ""
         """Describes records that the broker has passed without decoding them."""
-        self._decodes = decodes_values(query.field)
 
     def accept(self, result: LookupResult, payload: memoryview) -> None:
         """Take the next page. Raises `CorruptBatch`."""
         if self._end < 0:
             self._end = result.high_watermark
         self.put(iter(self._records_at([offset for offset in result.offsets if offset < self._end], payload)))
-        if (undecoded := result.undecoded) is None:
-            self.omission = f"in {self.tp}, {TOO_OLD_TO_DECODE}" if self._decodes else ""
-        elif undecoded.records:
+        if (undecoded := result.undecoded) is not None and undecoded.records:
             count = f"at least {undecoded.records} of {self.tp}"
             self.omission = f"{count} cannot be decoded, such as offset {undecoded.offset}: {undecoded.reason}"
         self.start = result.next

@@ -30,11 +30,9 @@ from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
 from flyq.model.messages.core import TopicInfo
 from flyq.model.messages.lookup import (
     DEFAULT_START,
-    TOO_OLD_TO_DECODE,
     LookupPartition,
     LookupRequest,
     LookupResult,
-    decodes_values,
 )
 from flyq.protocol import apis
 from flyq.records.decoding.slices import full_bytes, open_slices
@@ -134,7 +132,6 @@ class _Page:
         schemas: Schemas,
     ) -> None:
         self._dispatch, self._queue, self._request, self._topic, self._query = dispatch, queue, request, topic, query
-        self._may_miss_schemas = decodes_values(query.field) and schemas.decoder.registry.exists
         self._deadline = asyncio.get_running_loop().time() + _PAGE_SECONDS
         self._size = 0
         self.decoding = schemas.decoding_for(request)
@@ -214,9 +211,8 @@ class _Page:
             search.doubt = search.doubt._replace(records=None)
 
     def _doubt_in(self, result: LookupResult) -> Doubt | None:
-        if (found := result.undecoded) is not None:
-            return Doubt(found.records, found.offset, found.reason) if found.records else None
-        return Doubt(None, None, TOO_OLD_TO_DECODE) if self._may_miss_schemas else None
+        found = result.undecoded
+        return Doubt(found.records, found.offset, found.reason) if found is not None and found.records else None
 
     def _settle_doubt(self, merge: LookupMerge, search: Search) -> None:
         """Report the undecoded records that the merge has passed. Within a response, their number is unknown."""

@@ -130,18 +130,12 @@ class ExportMetadataRequest(Message):
 
     For later pages, pass the `index` of the first page's response and ask the same broker, so that all pages show the
     same metadata (T12). With an `index` of 0, the page shows the latest metadata. `lineage_only` omits the page.
-
-    `parked`, `revocations` and `tiered` are ignored. Clients set them, because brokers of 0.11.0 otherwise leave out
-    parked jobs, log a warning and refuse tiered topics.
     """
 
     page: Number = 0
     timeout_ms: Millis = 30_000
     index: Id = 0
-    parked: bool = False
     lineage_only: bool = False
-    revocations: bool = False
-    tiered: bool = False
 
 
 class RestoreRisks(Message):
@@ -164,8 +158,6 @@ class ExportMetadataResponse(Message):
     principal: str
     next_page: int = 0
     lineage: Lineage | None = None
-    supported_level: int = 0
-    """A feature level that every broker supports. Clients of 0.11.0 refuse some restores without it."""
     risks: RestoreRisks | None = None
     remote_store: bool = False
     """Whether the responding broker has `storage.remote_url`."""
@@ -211,20 +203,16 @@ class ExportRecordsResponse(PartitionResult):
 class RecordBackupRequest(Message):
     """Report that a backup was just completed, for the metric `flyq_last_backup_timestamp_seconds`.
 
-    `raise_feature_level` is ignored. Clients set it, because a broker of 0.11.0 may otherwise record nothing.
     A standby passes the backup's `created_ms`, which is stored instead of the current time.
     """
 
     backup_id: BackupId
     timeout_ms: Millis = 30_000
-    raise_feature_level: bool = False
     created_ms: Time | None = None
 
 
 class RecordBackupResponse(Message):
-    """`recorded` is always true here. Clients of 0.11.0 warn without it."""
-
-    recorded: bool = False
+    """The time of the backup is recorded."""
 
 
 class RestoreRevocationsRequest(Message):
@@ -264,13 +252,11 @@ class Opening(Message):
     Attributes:
         source_epoch: The highest known leader epoch of the source.
         source_ms: When the source had that epoch.
-        raise_feature_level: Ignored. Clients set it, because a broker of 0.11.0 may otherwise skip no epochs.
         renamed: No client knows the topic from its source, so it keeps its epochs.
     """
 
     source_epoch: Epoch = NO_EPOCH
     source_ms: Id = 0
-    raise_feature_level: bool = False
     renamed: bool = False
 
 
@@ -303,15 +289,13 @@ class RestoreTopicResponse(Message):
 class StandbyUpdate(Message):
     """The marker, settings and partition count that a backup gives a standby topic.
 
-    With `backup_id`, the topic becomes an ordinary incomplete restore of that backup. `failover` is ignored. A broker
-    of 0.11.0 may need it to give the topic `ExportedTopic.failover`.
+    With `backup_id`, the topic becomes an ordinary incomplete restore of that backup.
     """
 
     marker: StandbyMarker
     configs: Configs
     partitions: Number
     backup_id: BackupId | None = None
-    failover: bool = False
 
 
 class AlterStandbyRequest(Message):

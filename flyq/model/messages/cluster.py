@@ -78,8 +78,8 @@ class DescribeClusterResponse(Message):
     """The cluster as the responding broker sees it. `index` is the Raft index of that broker's metadata.
 
     `controller` is the Raft leader. The fields from `partitions` to `reassigning` count partitions.
-    `unregistered` are the ids of the members that have never started. `created_since_0_9` is always true here:
-    without it, clients of 0.11.0 warn of releases that can no longer connect.
+    `unregistered` are the ids of the members that have never started. `created_since_0_9` is always true.
+    It remains because `Admin.describe_cluster` of 0.12.0 returns it.
     """
 
     cluster_id: str

@@ -13,7 +13,6 @@ DEFAULT_START = -1
 """A value of `start`: begin at the log start offset or, with `newest_first`, at the high watermark."""
 SEARCH_COMPLETE = -1
 """A value of `next`: the search is complete."""
-TOO_OLD_TO_DECODE = "the leader's release cannot search records that have a schema; finish the upgrade"
 
 
 def decodes_values(indexed_field: str) -> bool:
@@ -71,7 +70,7 @@ class LookupResult(PartitionResult):
         indexed_to: The secondary index covers all offsets below this offset.
         scanned: Bytes that were read to find the matches.
         deferred: The request reached a limit before this partition, so ask for it again. No other field applies.
-        undecoded: Set for a `json:` field, unless the broker is too old to search records with schemas.
+        undecoded: Set for a `json:` field.
     """
 
     size: int = 0

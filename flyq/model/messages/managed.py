@@ -28,12 +28,7 @@ class DescribeManagedRequest(Message):
 
 
 class DescribeManagedResponse(Message):
-    """The payload holds the keys.
-
-    `active` is always true here. Without it, clients of 0.11.0 record no keys.
-    """
-
-    active: bool = False
+    """The payload holds the keys."""
 
 
 class AlterManagedRequest(Message):

@@ -78,12 +78,8 @@ class ListReassignmentsResponse(Message):
 
 
 class SpreadCoordinatorsRequest(Message):
-    """Evens out the coordinators.
+    """Evens out the coordinators."""
 
-    `raise_feature_level` is ignored. Clients set it, because a broker of 0.11.0 may otherwise refuse the request.
-    """
-
-    raise_feature_level: bool = False
     timeout_ms: Millis = 30_000
     validate_only: bool = False
 

@@ -103,7 +103,7 @@ class AlterUsersRequest(Message):
 
 
 class UserResult(Result):
-    """The result for one user. `revoked` is true for every deletion. Clients of 0.11.0 warn without it."""
+    """The result for one user. `revoked` is true for every deletion, and `Admin.delete_user` returns it."""
 
     name: str = ""
     revoked: bool = False
@@ -230,13 +230,9 @@ class AclInfo(Message):
 
 
 class DescribeAclsRequest(Message):
-    """Lists ACLs in pages. `after` is the previous page's last ACL.
-
-    `extended` is ignored. Without it, brokers of 0.11.0 omit the ACLs for IDEMPOTENT_WRITE and transactional ids.
-    """
+    """Lists ACLs in pages. `after` is the previous page's last ACL."""
 
     after: AclInfo | None = None
-    extended: bool = False
 
 
 class DescribeAclsResponse(Message):

@@ -215,16 +215,6 @@ class PeerFrame(_Message):
     def fields(self) -> tuple[Any, ...]:
         return self.sender, self.incarnation, self.seq, self.echo, self.pushes, self.acks
 
-    @property
-    def is_from_unsupported_release(self) -> bool:
-        """Whether the frame shows that its sender runs 0.9 or 0.10, which pass the check of the feature level.
-
-        Such a broker states no flush policy in its pushes, and echoes the policy of a push as part of `rewinds`.
-        """
-        if self.pushes:
-            return not self.pushes[0].flush_policy
-        return len(self.acks) > 0 and self.acks[0].rewinds > REWINDS_MASK
-
 
 def copy_if_small_slice(data: Buffer) -> Buffer:
     """Return `data` for long-term use, copying it if it is a small slice that would keep a large buffer alive."""

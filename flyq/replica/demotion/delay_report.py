@@ -40,7 +40,6 @@ class DelayReport(msgspec.Struct, frozen=True):
         cpu: The CPU seconds that the process used per second.
         produced, fetched: The bytes per second from and to clients.
         pushed: The bytes per second that each follower confirmed.
-        auto_demote: Always sent as True, because a broker of 0.11.0 takes the default of that setting from it (B14).
         suspensions: All that the sender knows, by broker.
         stopping: The sender's incarnation, once it has announced its stop (B16).
     """
@@ -53,7 +52,6 @@ class DelayReport(msgspec.Struct, frozen=True):
     produced: _Amount = 0.0
     fetched: _Amount = 0.0
     pushed: dict[int, _Amount] = {}
-    auto_demote: bool = False
     suspensions: dict[int, Suspension] = {}
     stopping: int | None = None
 

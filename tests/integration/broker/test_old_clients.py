@@ -1,4 +1,4 @@
-"""A broker refuses the clients of releases before 0.11.0, whose backups would be incomplete."""
+"""A broker refuses the clients of releases before 0.12.0."""
 
 import asyncio
 import subprocess
@@ -11,11 +11,11 @@ from flyq.protocol import apis
 from tests.compat.versions import shared_release
 from tests.support.timeouts import HANG_SECONDS
 
-REFUSAL = "this client is FlyQ {}; the broker needs 0.11.0 or later; upgrade the client"
+REFUSAL = "this client is FlyQ {}; the broker needs 0.12.0 or later; upgrade the client"
 
 
 async def test_every_earlier_release_is_told_to_upgrade(rig):
-    for version in (f"0.{minor}.0" for minor in range(1, 11)):
+    for version in (f"0.{minor}.0" for minor in range(1, 12)):
         with pytest.raises(UnsupportedVersion) as raised:
             await rig.call(apis.API_VERSIONS, ApiVersionsRequest("old", version))
         assert raised.value.message == REFUSAL.format(version)
@@ -23,7 +23,7 @@ async def test_every_earlier_release_is_told_to_upgrade(rig):
 
 
 async def test_any_other_version_is_accepted(rig):
-    for version in ("0.11.0", "0.12.0", "0.100.0", "1.0.0", "10.1.0", "", "0.6", "0.6.0-mine", "my client"):
+    for version in ("0.12.0", "0.13.0", "0.110.0", "0.100.0", "1.0.0", "10.1.0", "", "0.6", "0.6.0-mine", "my client"):
         response, _ = await rig.call(apis.API_VERSIONS, ApiVersionsRequest("other", version))
         assert response.apis, version
 

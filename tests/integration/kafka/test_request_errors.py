@@ -373,7 +373,7 @@ async def native_failover_with_waiting_members(ports):
     marker = "a" * 16 + "-1"
     await ports.native(apis.RESTORE_TOPIC, backup.RestoreTopicRequest(core.NewTopic("u"), "b" * 16, standby=marker))
     topic_id = (await ports.client.admin.describe_topics(["u"]))["u"].topic_id
-    request = backup.AlterStandbyRequest(topic_id, backup.StandbyUpdate(marker, {}, 1, "b" * 16, failover=True))
+    request = backup.AlterStandbyRequest(topic_id, backup.StandbyUpdate(marker, {}, 1, "b" * 16))
     await ports.native(apis.ALTER_STANDBY, dry(request))
     await ports.native(apis.ALTER_STANDBY, request)
 

@@ -174,7 +174,6 @@ OUT_OF_PLACE: list[messages.Message] = [
     messages.SnapshotChunk(0, FAR, FAR, 2**30, 0, 2**29, FAR, FAR, b"x" * 500_000),
     messages.Append(0, FAR - 1, 0, FAR, FAR, FAR, ()),
     messages.TermQuery(FAR, FAR),
-    messages.TermReply(FAR, FAR, False),
     messages.TimeoutNow(0),
     messages.Hello(FAR, CLUSTER, 1, FAR, bytes(16), True),
 ]

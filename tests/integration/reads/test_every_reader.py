@@ -191,7 +191,7 @@ asyncio.run(main())
 """
 
 
-@pytest.fixture(scope="module", params=["current", "0.11.0"])
+@pytest.fixture(scope="module", params=["current", "0.12.0"])
 def work(request, broker, build_once):
     """Run a queue worker until it has handled `count` jobs."""
     name = request.param

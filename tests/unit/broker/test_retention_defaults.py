@@ -12,6 +12,7 @@ from flyq.broker.retention_defaults import RetentionDefaults
 from flyq.broker.settings import BrokerSettings
 from flyq.model import cbor
 from flyq.model.errors import BrokerUnreachable
+from flyq.model.releases import outdated_peer_text
 from flyq.storage.files.checked_file import read_checked, write_checked
 from tests.support.storage.sim_filesystem import SimFileSystem
 
@@ -127,6 +128,13 @@ async def test_another_brokers_compaction_deletes_no_stored_records(has_partitio
 async def test_a_new_broker_keeps_what_two_strategies_keep(strategies):
     others = [{STRATEGY: name} for name in strategies]
     assert await start(SimFileSystem(1), others, has_partitions=False) == {STRATEGY: "none"}
+
+
+async def test_each_broker_of_an_unsupported_release_is_logged_once(caplog):
+    others = Others([(False, {})], [None, None, (True, {}, {})])
+    await started(SimFileSystem(1), others)
+    assert others.calls[2] > 1
+    assert [record.getMessage() for record in caplog.records if record.levelname == "ERROR"] == [outdated_peer_text(2)]
 
 
 async def test_equal_brokers_cause_no_warning(caplog):

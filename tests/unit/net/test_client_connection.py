@@ -79,7 +79,7 @@ def greeting_of(version: str) -> bytes:
     return pack_frame(Kind.RESPONSE, 0, 1, 1, encode_message(hello))
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "0.10.0"])
+@pytest.mark.parametrize("version", ["0.1.0", "0.10.0", "0.11.0"])
 async def test_a_broker_of_an_unsupported_release_is_refused(version: str) -> None:
     async with server(OPEN, [greeting_of(version)]) as port:
         with pytest.raises(UnsupportedVersion, match="upgrade the brokers first") as caught:
@@ -87,7 +87,7 @@ async def test_a_broker_of_an_unsupported_release_is_refused(version: str) -> No
     assert f"127.0.0.1:{port} runs FlyQ {version}" in caught.value.message and not caught.value.retriable
 
 
-@pytest.mark.parametrize("version", ["0.11.0", "1.0.0"])
+@pytest.mark.parametrize("version", ["0.12.0", "1.0.0"])
 async def test_a_broker_of_a_supported_release_is_accepted(version: str) -> None:
     async with server(OPEN, [greeting_of(version)]) as port:
         client = await ClientConnection.open("127.0.0.1", port)

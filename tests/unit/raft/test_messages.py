@@ -22,7 +22,6 @@ from flyq.raft.messages import (
     SnapshotChunk,
     SnapshotReply,
     TermQuery,
-    TermReply,
     TimeoutNow,
     VoteReply,
     VoteRequest,
@@ -42,7 +41,6 @@ EXAMPLES: list[Message] = [
     SnapshotReply(5, 9, 0, 50, 10**15, True),
     TimeoutNow(5),
     TermQuery(5, 2**60),
-    TermReply(5, 2**60, True),
     RejoinDemand(5, 7),
 ]
 

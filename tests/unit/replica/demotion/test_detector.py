@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from random import Random
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -291,11 +290,6 @@ def test_a_cpu_quota_of_any_period_is_not_taken_for_a_slow_disk(period):
     starved = reports(ALL, flush=2 * period, loop_lag=lags.end_period())
 
     assert DelayComparison(3, starved, None).cause() == "cpu"
-
-
-def test_a_report_has_the_field_that_0_11_reads():
-    assert msgspec.json.decode(b'{"auto_demote": true}', type=DelayReport).auto_demote
-    assert msgspec.to_builtins(DelayReport(auto_demote=True))["auto_demote"] is True
 
 
 def test_a_broker_that_has_gone_silent_is_no_reference():
