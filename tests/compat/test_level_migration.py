@@ -121,6 +121,7 @@ async def test_a_journal_replays_as_at_its_own_level(release, tmp_path):
 @on_releases("0.11.0")
 async def test_each_broker_of_the_last_refused_release_is_named_once(release, tmp_path):
     async with deploy(release, tmp_path, "cluster") as cluster:
+        await (await cluster.client()).admin.create_topics({"orders": {"num_partitions": 1}})
         one, two, three = cluster.nodes.values()
         await replace(cluster, CURRENT, one)
         errors = [outdated_peer_text(node.node_id) for node in (two, three)]
