@@ -61,4 +61,6 @@ async def test_browsing_during_a_rolling_upgrade(previous: Version, tmp_path: Pa
 
         for node in (cluster.nodes[1], cluster.nodes[2]):  # each forwards to leaders of both versions
             assert await values(cluster, node, token, "records", backwards=1, limit=25) == newest_first
-            assert await values(cluster, node, token, "lookup", field="key", value="k3") == matches
+            # An old broker returns one partition after another.
+            expected = matches if node is cluster.nodes[1] else sorted(matches, key=lambda n: n % PARTITIONS)
+            assert await values(cluster, node, token, "lookup", field="key", value="k3") == expected

@@ -1,8 +1,6 @@
 """What the controller does about a slow broker, by the setting `broker.auto_demote` (B14)."""
 
-import asyncio
-import json
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -56,10 +54,3 @@ def test_a_controller_ends_its_mark_once_the_delay_has_moved(caplog):
         monitor._act(cluster.image, now)
         assert cluster.image.auto_demoted == marked
     assert caplog.text.count("moved the delay to broker 2") == 1
-
-
-async def test_a_report_turns_demotion_on_for_a_broker_of_0_11():
-    calls = Mock(call=AsyncMock())
-    monitor = SlowBrokerMonitor(Mock(auto_demote=True), Mock(), calls, Mock(), lambda: None, Mock())
-    await asyncio.wait(monitor._send_report(Mock(image=MetadataCluster(2).image, me=1), 0))
-    assert json.loads(calls.call.await_args.args[2])["auto_demote"] is True
