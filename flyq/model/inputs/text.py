@@ -21,10 +21,14 @@ def _encoding_of(data: bytes | bytearray) -> webencodings.Encoding:
 
 
 class Utf8Transcoder:
-    """Converts a stream to UTF-8 without a byte order mark. A stream without a mark passes through unchanged."""
+    """Converts a stream to UTF-8 without a byte order mark. A stream without a mark passes through unchanged.
 
-    def __init__(self, source: str) -> None:
+    `binary_advice` is added to the error for binary input.
+    """
+
+    def __init__(self, source: str, binary_advice: str = "") -> None:
         self._source = source
+        self._binary_advice = binary_advice
         self._decoder = webencodings.IncrementalDecoder(_UNMARKED, "strict")
         self._has_started = False
 
@@ -40,7 +44,7 @@ class Utf8Transcoder:
             raise UsageError(f"{self._source} is not valid {error.encoding.upper()}: {error.reason}") from None
         if text and not self._has_started:
             self._has_started = True
-            _check_start(text[0], self._source)
+            _check_start(text[0], self._source, self._binary_advice)
         return text.encode("latin-1" if self._decoder.encoding is _UNMARKED else "utf-8")
 
 
@@ -69,9 +73,10 @@ def decode_text(data: bytes, source: str) -> str:
     return text
 
 
-def _check_start(start: str, source: str) -> None:
+def _check_start(start: str, source: str, advice: str = "") -> None:
     if "\0" in start:
-        raise UsageError(f"{source} is binary, UTF-32, or UTF-16 without a byte order mark; save it as UTF-8")
+        problem = f"{source} is binary, UTF-32, or UTF-16 without a byte order mark; save it as UTF-8"
+        raise UsageError(f"{problem}. {advice}" if advice else problem)
 
 
 def encode_like(original: bytes, text: str) -> bytes:

@@ -313,3 +313,12 @@ def test_defaults_cannot_make_a_request_huge(here):
     topic, _ = here.topic(value=avro(record(id="int", text={"type": "string", "default": "x" * 100_000})))
     status, answer = here.post(topic, [{"value": {"id": number}} for number in range(400)])
     assert (status, answer["error"]["name"], here.stored(topic)) == (413, "RecordTooLarge", [])
+
+
+def test_encoded_input_is_refused_with_the_option_that_writes_it(here):
+    topic, id_bytes = here.topic(value=TRANSFER)
+    value = id_bytes + b"\x0e\x20"
+    done = here.run("produce", topic, stdin=value)
+    assert done.code == 2 and "--value-codec raw" in done.err and here.stored(topic) == []
+    assert here.run("produce", topic, "--value-codec", "raw", stdin=value).code == 0
+    assert here.stored(topic) == [(None, value)]
