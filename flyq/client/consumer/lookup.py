@@ -6,7 +6,6 @@ at a time, up to the end offset that it had at the start of the lookup.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from bisect import bisect_left
 from collections import deque
@@ -38,8 +37,8 @@ from flyq.model.messages.lookup import (
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
 
-_MAX_SINGLE_REQUESTS = 8
-"""The requests in flight to a broker that searches one partition per request. This bounds the responses' memory."""
+_MIN_WIDTH = 16
+"""The number of partitions that a round may ask for, however few the last one has searched."""
 _MAX_PAGE_BYTES = 1 << 20
 
 log = logging.getLogger("flyq.client.lookup")
@@ -192,7 +191,7 @@ async def _fill(cluster: Cluster, query: LookupQuery, streams: Sequence[_Partiti
         searched = await _fetch_pages(cluster, query, {stream.tp: stream for stream in group})
         waiting.extend(stream for stream in group if stream.needs_fetch)
         # Asking for all partitions again after each full response would take quadratic time.
-        width = min(2 * max(searched, _MAX_SINGLE_REQUESTS), MAX_LOOKUP_PARTITIONS)
+        width = min(max(2 * searched, _MIN_WIDTH), MAX_LOOKUP_PARTITIONS)
 
 
 async def _fetch_pages(cluster: Cluster, query: LookupQuery, streams: dict[TopicPartition, _PartitionMatches]) -> int:
@@ -214,18 +213,7 @@ async def _fetch_pages(cluster: Cluster, query: LookupQuery, streams: dict[Topic
                 pages[ref.tp] = result, payload
         return response.partitions
 
-    async def send_requests(connection: Connection, leaders: list[LeaderRef]) -> list[LookupResult]:
-        if any(api.key == apis.LOOKUP.key and api.max_version >= apis.SHARED_LOOKUP for api in connection.hello.apis):
-            return await send_request(connection, leaders)
-        requests = [asyncio.ensure_future(send_request(connection, [ref])) for ref in leaders[:_MAX_SINGLE_REQUESTS]]
-        try:
-            results = [result for (result,) in await asyncio.gather(*requests)]
-        finally:
-            for request in requests:
-                request.cancel()
-        return results + [LookupResult(deferred=True)] * (len(leaders) - len(results))
-
-    raise_first_error(await request_leaders(cluster, streams, send_requests))
+    raise_first_error(await request_leaders(cluster, streams, send_request))
     for tp, page in pages.items():
         streams[tp].accept(*page)
     return len(pages)

@@ -40,7 +40,7 @@ class Search:
         self.is_next = False
         """Whether its next match is known to be the next of the merge."""
         self.is_alone = False
-        """Whether it needs a request of its own, because its leader has changed, or is too old for a shared one."""
+        """Whether it needs a request of its own, because its leader has changed."""
 
     @property
     def needs_request(self) -> bool:

@@ -305,7 +305,7 @@ class Rebalance:
     def _start_fetching(self, owned: AssignedPartition, tp: TopicPartition, entry: CommittedPartition) -> None:
         """Begin fetching. Without a stored offset, a partition created after the subscription starts at its beginning.
 
-        This is decided here because a broker of 0.11.0 at a low feature level stores no start offset for it.
+        The broker stores that start only if the group already has an offset in the topic.
         """
         state = self._fetcher.state
         subscribed_view = self.topics.get(tp.topic)
