@@ -63,7 +63,9 @@ async def restart_in_turn(cluster: ProcessCluster, *writers: PipedProcess) -> No
 
 @pytest.mark.heavy
 @on_releases("0.6.0")
-async def test_rolling_upgrade_and_enabling_oauth(release: Version, previous: Version, tmp_path: Path) -> None:
+async def test_rolling_upgrade_and_enabling_oauth(
+    release: Version, last_low_level: Version, previous: Version, tmp_path: Path
+) -> None:
     """The certificates and users are those of a release that dated certificates differently."""
     async with deploy(release, tmp_path, "cluster") as cluster, contextlib.AsyncExitStack() as stack:
         await cluster.stop()
@@ -77,7 +79,8 @@ async def test_rolling_upgrade_and_enabling_oauth(release: Version, previous: Ve
         await create_user(cluster, "billing", PASSWORD)
         await create_user(cluster, "reports")
         await (await cluster.client()).admin.create_topics(["orders"])  # `replace` waits for its replicas
-        await replace(cluster, previous, *cluster.nodes.values())
+        for version in (last_low_level, previous):
+            await replace(cluster, version, *cluster.nodes.values())
         writers = [
             await stack.enter_async_context(writer(previous, cluster, "billing", user="billing", password=PASSWORD)),
             await stack.enter_async_context(writer(previous, cluster, "shop", certificate="shop.pem", key="shop.key")),
