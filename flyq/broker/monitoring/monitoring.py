@@ -56,7 +56,8 @@ def start_monitoring(
     lag = GroupLag(context, retired_groups)
     group_metrics = GroupMetrics(context, lag, groups, by_topic=by_topic)
     dead_letters = DeadLetterMonitor(context, by_topic=by_topic)
-    lag.starts.on_pause = PauseStarts(context, lag.starts, control_plane.propose).store
+    pause_starts = PauseStarts(context, lag.starts, control_plane.propose)
+    lag.starts.on_pause, lag.starts.on_delay = pause_starts.store, pause_starts.store_ends
     control_plane.add_listener(lag.starts.changed, ignores=TRANSACTION_RECORDS)
     control_plane.add_listener(lag.usage.changed, ignores=TRANSACTION_RECORDS)
     for prepare in (monitor.prepare, logs.prepare, lag.refresh, dead_letters.refresh):

@@ -233,6 +233,13 @@ class StoreStarts(msgspec.Struct, frozen=True, tag="store-starts", forbid_unknow
     time_ms: TimeMs
 
 
+class StoreEnds(msgspec.Struct, frozen=True, tag="store-ends", forbid_unknown_fields=True):
+    """O12: add to `Pause.ends` in the pauses that cover these partitions. Needs feature level 14."""
+
+    group: GroupId
+    ends: Annotated[list[tuple[TopicId, PartitionNumber, Offset]], Meta(max_length=MAX_COMMIT_ENTRIES)]
+
+
 class NameLateMembers(msgspec.Struct, frozen=True, tag="name-late-members", forbid_unknown_fields=True):
     """O12: replace `Pause.late`. Needs feature level 14."""
 
@@ -401,6 +408,7 @@ GroupCommand: TypeAlias = (
     | ResumeGroup
     | EndPause
     | StoreStarts
+    | StoreEnds
     | NameLateMembers
     | ExpireOffsets
     | SetClassicGroup

@@ -88,6 +88,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         group_commands.ResumeGroup: group_pauses.resume_group,
         group_commands.EndPause: group_pauses.end_pause,
         group_commands.StoreStarts: group_pauses.store_starts,
+        group_commands.StoreEnds: group_pauses.store_ends,
         group_commands.NameLateMembers: group_pauses.name_late_members,
         group_commands.ExpireOffsets: group_offsets.expire_offsets,
         group_commands.RewindOffsets: group_offsets.rewind_offsets,

@@ -275,6 +275,7 @@ def pauses_cost(pauses: Iterable[Pause]) -> int:
         scopes = (*pause.topics.items(), *pause.resumed.items())
         cost += 500 + len(pause.user) + len(pause.reason) + sum(80 + len(member) for member in pause.late)
         cost += sum(150 + len(topic) + 40 * len(numbers) for topic, numbers in scopes)
+        cost += 150 * len(pause.ends)
     return cost
 
 

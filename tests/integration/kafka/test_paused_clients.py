@@ -14,7 +14,7 @@ from flyq.model.errors import GroupHasMembers, InvalidRequest, WrongGroupType
 from tests.kafka_compat.incident import PYTHON_CLIENTS, running_groups
 from tests.support.clusters.cluster import TIMEOUT
 from tests.support.commands import start
-from tests.support.kafka.listener import kafka_broker, raw_client
+from tests.support.kafka.listener import KafkaCluster, kafka_broker, raw_client
 from tests.support.waiting import until
 
 
@@ -110,6 +110,28 @@ async def test_a_subscription_during_a_pause_starts_where_it_would_without_the_p
         await send(client, 2)
         await client.admin.resume_group("g")
         assert await outcome(polling) == (None, first)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("brokers", "protocol"), [(1, "classic"), (1, "consumer"), (3, "consumer")])
+async def test_the_end_at_a_subscription_during_a_pause_survives_a_crash_of_every_broker(tmp_path, brokers, protocol):
+    async with KafkaCluster(tmp_path, brokers) as cluster, flyq.connect(cluster.bootstrap) as client:
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        await send(client, 3)
+        await pause_stopped_group(client)
+        settings = {"bootstrap.servers": cluster.kafka_bootstrap, "group.id": "g", "heartbeat.interval.ms": 100}
+        await use_protocol(client, settings, protocol)
+        async with consuming(settings, **{"enable.partition.eof": True}) as consumer:
+            polling = asyncio.create_task(asyncio.to_thread(consumer.poll, 3 * TIMEOUT))
+            await until_subscribed(client, "t")
+            await client.admin.pause_group("g", reason="replaces the pause that has the end")
+            await send(client, 2)
+            for node in cluster.nodes.values():
+                await node.kill()
+            await cluster.start()
+            await cluster.in_sync()
+            await client.admin.resume_group("g")
+            assert await outcome(polling) == (None, 3)
 
 
 @pytest.mark.slow

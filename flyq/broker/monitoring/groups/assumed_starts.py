@@ -5,7 +5,7 @@ assignment: later records are unread under either policy. The leader also sees w
 up. Only a pause stores these offsets.
 
 A pause also delays the first assignment of a partition to which the group newly subscribes. Its end is then noted at
-the subscription, and the owner that looks up the end after the resume gets that offset (O12).
+the subscription and stored with the pause. The owner that looks up the end after the resume gets that offset (O12).
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from flyq.groups.assigned import assigned_to
 from flyq.host.concurrency.pacing import Paced
 from flyq.metadata.image.group_image import NO_GROUP, GroupState, MemberState, PartitionKey, subscription_of
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.paused_partitions import is_key_paused, stored_ends
 from flyq.metadata.image.records import GroupsChanged, Record
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
@@ -77,11 +78,15 @@ class AssumedStart:
 
 
 class AssumedStarts:
-    """The `AssumedStart` of each group in this broker's replicas. `on_pause` is called when a group gets a pause."""
+    """The `AssumedStart` of each group in this broker's replicas.
+
+    `on_pause` is called when a group gets a pause, and `on_delay` with the ends that its pauses have yet to store.
+    """
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
         self.on_pause: Callable[[MetadataImage, bytes, GroupState], None] = lambda image, group_id, group: None
+        self.on_delay: Callable[[bytes, list[tuple[int, int, int]]], None] = lambda group_id, ends: None
         self._starts: dict[PartitionKey, dict[bytes, AssumedStart]] = {}
 
     def get(self, group_id: bytes, key: PartitionKey) -> AssumedStart | None:
@@ -113,28 +118,42 @@ class AssumedStarts:
     def _group_changed(self, image: MetadataImage, group_id: bytes, old: GroupState, group: GroupState) -> None:
         if group.share:
             return
+        delayed: dict[PartitionKey, int] = {}
         if old.pauses and old.pauses is not group.pauses:
-            # A subscribed topic may have been created since the member joined.
-            self._delay(image, group_id, old, old.members.values())
+            # A subscribed topic may have been created, or this broker restarted, since the member joined.
+            delayed |= self._delay(image, group_id, old, old.members.values())
         if group.members is not old.members:
             member_ids = group.members.changed_keys(old.members)
             if group.pauses:
-                self._delay(image, group_id, group, filter(None, map(group.members.get, member_ids)))
+                delayed |= self._delay(image, group_id, group, filter(None, map(group.members.get, member_ids)))
             self._assign(image, group_id, group, member_ids)
+        if ends := [(*key, end) for key, end in delayed.items() if is_key_paused(image, group.pauses, key)]:
+            self.on_delay(group_id, ends)
 
-    def _delay(self, image: MetadataImage, group_id: bytes, group: GroupState, members: Iterable[MemberState]) -> None:
-        """Note the starts in the paused partitions that these members subscribe to, but have never been assigned."""
+    def _delay(
+        self, image: MetadataImage, group_id: bytes, group: GroupState, members: Iterable[MemberState]
+    ) -> dict[PartitionKey, int]:
+        """Note the starts in the paused partitions that these members subscribe to, but have never been assigned.
+
+        Returns the newly noted ends that the pauses lack.
+        """
+        stored, lacking = stored_ends(group.pauses), {}
         names = {name for member in members for name in subscription_of(member)}
         for topic in filter(None, map(image.topic, names)):
             for number in range(len(topic.partitions)):
                 key = topic.topic_id, number
-                if key in group.offsets or group_id in self._starts.get(key, ()):
+                if key in group.offsets or (key not in stored and group_id in self._starts.get(key, ())):
                     continue
                 began = [pause.since_ms for pause in group.pauses if pause.covers(topic.name, number)]
                 if began and (start := self.get(group_id, key)) is not None:
                     start.is_delayed = True
                     if topic.created_ms >= min(began):
                         start.assigned_end = 0
+                    if key in stored:
+                        start.assigned_end = min(start.assigned_end, stored[key])
+                    else:
+                        lacking[key] = start.assigned_end
+        return lacking
 
     def _assign(self, image: MetadataImage, group_id: bytes, group: GroupState, member_ids: set[bytes]) -> None:
         now_ms = self._context.wall_ms()

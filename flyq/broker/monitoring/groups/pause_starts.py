@@ -13,7 +13,7 @@ from flyq.broker.monitoring.groups.assumed_starts import AssumedStarts
 from flyq.broker.services.context import LogContext
 from flyq.groups.assigned import owners_of
 from flyq.metadata.commands.commands import Command
-from flyq.metadata.commands.group_commands import StoreStarts
+from flyq.metadata.commands.group_commands import StoreEnds, StoreStarts
 from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError
@@ -34,6 +34,11 @@ class PauseStarts:
         starts = list(self._certain_starts(image, group_id, group))
         for first in range(0, len(starts), MAX_COMMIT_ENTRIES):
             self._propose(StoreStarts(group_id, starts[first : first + MAX_COMMIT_ENTRIES], self._context.wall_ms()))
+
+    def store_ends(self, group_id: bytes, ends: list[tuple[int, int, int]]) -> None:
+        """Propose the ends at a subscription during a pause. Followers do so too, in case the leader is down."""
+        for first in range(0, len(ends), MAX_COMMIT_ENTRIES):
+            self._propose(StoreEnds(group_id, ends[first : first + MAX_COMMIT_ENTRIES]))
 
     def _certain_starts(
         self, image: MetadataImage, group_id: bytes, group: GroupState

@@ -26,12 +26,13 @@ from flyq.metadata.commands.group_commands import (
     SetClassicGroup,
     SetMember,
     StoredMember,
+    StoreEnds,
     StoreStarts,
 )
 from flyq.metadata.controller.kafka_groups import check_transaction_after_reset
 from flyq.metadata.image.consumer_protocol import decode_assignment, encode_assignment, without_partitions
 from flyq.metadata.image.group_image import total_group_cost
-from flyq.metadata.image.paused_partitions import holders
+from flyq.metadata.image.paused_partitions import holders, stored_ends
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import (
     OK_CODE,
@@ -300,3 +301,23 @@ def test_a_paused_subscriber_that_has_never_committed_starts_at_zero_in_new_part
         cluster.pause()
     cluster.ok(AddPartitions(TOPIC, 5, 4))
     assert {key[1]: entry.offset for key, entry in cluster.group().offsets.items()} == ({4: 0} if paused else {})
+
+
+def test_a_partition_keeps_its_lowest_reported_end_for_exactly_as_long_as_it_is_paused():
+    random, cluster, expected = Random(SEED), Upgraded(), {}
+    numbers = range(len(cluster.image.topic("t").partitions))
+    for _ in range(300):
+        scope = random.choice([{}, {"t": ()}, {"t": (random.choice(numbers),)}])
+        action = random.choice(["pause", "resume", "report", "report"])
+        if action == "pause":
+            cluster.pause(scope)
+        elif action == "resume":
+            cluster.ok(ResumeGroup(G, 10, scope))
+        else:
+            key, end = (TOPIC, random.choice(numbers)), random.randrange(100)
+            cluster.ok(StoreEnds(G, [(*key, end)]))
+            expected[key] = min(end, expected.get(key, end))
+        pauses = cluster.groups.group(G).pauses
+        expected = {key: end for key, end in expected.items() if is_paused(pauses, "t", key[1])}
+        assert stored_ends(pauses) == expected
+        assert decode_image(encode_image(cluster.image)).groups.group(G).pauses == pauses
