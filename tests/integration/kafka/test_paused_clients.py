@@ -70,11 +70,11 @@ async def test_a_group_at_latest_that_has_never_committed_skips_nothing(client):
     client, settings = client
     async with consuming(settings, **{"enable.partition.eof": True}) as consumer:
         assert (await next_record(consumer)).error().code() == confluent_kafka.KafkaError._PARTITION_EOF
-        polling = asyncio.create_task(next_record(consumer))  # the consumer releases its partitions in `poll`
+        polling = asyncio.create_task(outcome(next_record(consumer)))  # the consumer releases its partitions in `poll`
         assert (await client.admin.pause_group("g", reason="a test")).state == "paused"
         await send(client, 2)
         await client.admin.resume_group("g")
-        assert await outcome(polling) == (None, 3)
+        assert await polling == (None, 3)
 
 
 async def pause_stopped_group(client):
@@ -105,11 +105,11 @@ async def test_a_subscription_during_a_pause_starts_where_it_would_without_the_p
     await pause_stopped_group(client)
     await use_protocol(client, settings, protocol)
     async with consuming(settings, **{"auto.offset.reset": reset, "enable.partition.eof": True}) as consumer:
-        polling = asyncio.create_task(next_record(consumer))
+        polling = asyncio.create_task(outcome(next_record(consumer)))
         await until_subscribed(client, "t")
         await send(client, 2)
         await client.admin.resume_group("g")
-        assert await outcome(polling) == (None, first)
+        assert await polling == (None, first)
 
 
 @pytest.mark.slow
@@ -122,7 +122,7 @@ async def test_the_end_at_a_subscription_during_a_pause_survives_a_crash_of_ever
         settings = {"bootstrap.servers": cluster.kafka_bootstrap, "group.id": "g", "heartbeat.interval.ms": 100}
         await use_protocol(client, settings, protocol)
         async with consuming(settings, **{"enable.partition.eof": True}) as consumer:
-            polling = asyncio.create_task(asyncio.to_thread(consumer.poll, 3 * TIMEOUT))
+            polling = asyncio.create_task(outcome(asyncio.to_thread(consumer.poll, 3 * TIMEOUT)))
             await until_subscribed(client, "t")
             await client.admin.pause_group("g", reason="replaces the pause that has the end")
             await send(client, 2)
@@ -131,7 +131,7 @@ async def test_the_end_at_a_subscription_during_a_pause_survives_a_crash_of_ever
             await cluster.start()
             await cluster.in_sync()
             await client.admin.resume_group("g")
-            assert await outcome(polling) == (None, 3)
+            assert await polling == (None, 3)
 
 
 @pytest.mark.slow
@@ -144,10 +144,10 @@ async def test_a_topic_that_is_created_during_a_pause_is_read_from_its_start(cli
     await client.admin.create_topics({"new": {"num_partitions": 1}})
     await send(client, 2, "new")
     async with consuming(settings, subscription, **{"enable.partition.eof": True}) as consumer:
-        polling = asyncio.create_task(next_record(consumer))
+        polling = asyncio.create_task(outcome(next_record(consumer)))
         await until_subscribed(client, "new")
         await client.admin.resume_group("g")
-        assert await outcome(polling) == (None, 0)
+        assert await polling == (None, 0)
 
 
 @pytest.mark.slow
