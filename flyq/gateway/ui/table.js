@@ -27,7 +27,8 @@ export class Table {
     this.sorted = this.linkedOrder() ?? sort;
     this.rows = [];
     this.rendered = new Map();
-    this.head = h("tr", {}, columns.map((column, index) => this.title(column, index)));
+    this.titles = new Map(columns.map((column, index) => [column, this.title(column, index)]));
+    this.head = h("tr", {}, [...this.titles.values()]);
     this.above = h("tr", { class: "space", "aria-hidden": "true" }, h("td", { colSpan: columns.length }));
     this.below = h("tr", { class: "space", "aria-hidden": "true" }, h("td", { colSpan: columns.length }));
     this.body = h("tbody", { on: { keydown: (event) => this.onArrowKey(event) } });
@@ -72,8 +73,7 @@ export class Table {
     const columns = this.allColumns.filter((column) => column.shownIf?.(rows) ?? true);
     if (columns.length !== this.columns.length || columns.some((column, index) => column !== this.columns[index])) {
       this.columns = columns;
-      this.rendered.clear();
-      this.head.replaceChildren(...columns.map((column, index) => this.title(column, index)));
+      arrange(this.head, columns.map((column) => this.titles.get(column)));
     }
     this.unsortedRows = rows;
     this.rows = rows;
@@ -151,25 +151,30 @@ export class Table {
   }
 
   createRow() {
-    const cells = this.columns.map((column) => h("td", { class: columnClasses(column) }));
-    return { cells, line: h("tr", {}, cells), drawn: [], more: null };
+    const cells = new Map(this.allColumns.map((column) => [column, h("td", { class: columnClasses(column) })]));
+    return { cells, columns: null, line: h("tr"), drawn: new Map(), more: null };
   }
 
   fill(rendered, row, index) {
     rendered.line.setAttribute("aria-rowindex", index + 2);
-    this.columns.forEach((column, columnIndex) => {
-      const value = column.of(row);
+    if (rendered.columns !== this.columns) {
+      // The cells of the other columns stay in place, so that they keep the focus and the selection.
+      rendered.columns = this.columns;
+      arrange(rendered.line, this.columns.map((column) => rendered.cells.get(column)));
+      if (rendered.more) rendered.more.firstChild.colSpan = this.columns.length;
+    }
+    for (const column of this.columns) {
+      const [cell, value] = [rendered.cells.get(column), column.of(row)];
       const fingerprint = typeof value === "object" ? JSON.stringify(value) : value;
-      if (rendered.drawn[columnIndex] === fingerprint && fingerprint !== undefined) return;
-      rendered.drawn[columnIndex] = fingerprint;
-      if (column.wraps) {
-        setChildren(rendered.cells[columnIndex], wrapped(column.draw ? column.draw(value, row) : value ?? "–"));
-      } else if (column.draw) setChildren(rendered.cells[columnIndex], column.draw(value, row));
+      if (rendered.drawn.get(column) === fingerprint && fingerprint !== undefined) continue;
+      rendered.drawn.set(column, fingerprint);
+      if (column.wraps) setChildren(cell, wrapped(column.draw ? column.draw(value, row) : value ?? "–"));
+      else if (column.draw) setChildren(cell, column.draw(value, row));
       else {
-        rendered.cells[columnIndex].textContent = visibleText(value ?? "–");
-        rendered.cells[columnIndex].title = column.numeric ? "" : visibleText(value ?? "");
+        cell.textContent = visibleText(value ?? "–");
+        cell.title = column.numeric ? "" : visibleText(value ?? "");
       }
-    });
+    }
     if (this.open) {
       const more = this.open(row);
       if (!more) rendered.more = null;

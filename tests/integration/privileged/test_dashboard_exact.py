@@ -113,6 +113,31 @@ async def test_values_figures_and_places(address, stored, tmp_path):
         assert [error for error in browser.page_errors if "Failed to load resource" not in error] == []
 
 
+async def test_a_table_keeps_the_focus_when_a_column_appears_or_disappears(address, tmp_path):
+    """A group's column of actions appears only once the user's permissions are known."""
+    script = """import('/ui/table.js').then(({ Table }) => {
+      const link = (name) => Object.assign(document.createElement('a'), { href: '#', textContent: name });
+      const optional = (title) => ({ title, of: (row) => row.note, shownIf: (rows) => rows[0].note });
+      const columns = [optional('Before'), { title: 'Name', of: (row) => row.name, draw: link }, optional('After')];
+      const table = new Table({ label: 'Test', columns, key: (row) => row.name });
+      document.body.append(table.node);
+      table.set([{ name: 'a', note: '' }]);
+      table.node.querySelector('a').focus();
+      return ['x', '', 'y'].map((note) => {
+        table.set([{ name: 'a', note }]);
+        const rows = [...table.node.querySelectorAll('tr')].map((row) => [...row.cells].map((it) => it.textContent));
+        return [document.activeElement === table.node.querySelector('a'), ...rows];
+      });
+    })"""
+    async with Browser(tmp_path / "browser") as browser:
+        await visit(browser, f"http://{address}/ui/#/groups", "Groups")
+        assert await browser.evaluate(script) == [
+            [True, ["Before", "Name", "After"], ["x", "a", "x"]],
+            [True, ["Name"], ["a"]],
+            [True, ["Before", "Name", "After"], ["y", "a", "y"]],
+        ]
+
+
 async def check_values(browser, client, address):
     url = f"http://{address}/registry/subjects/amounts-value/versions"
     async with aiohttp.request("POST", url, json={"schemaType": "JSON", "schema": "{}"}) as response:
