@@ -40,6 +40,11 @@ def test_the_simulation_hides_aborts_and_expires_markers() -> None:
     assert sim.hidden and sim.swaps and sim.expired_markers
 
 
+@pytest.mark.slow
+def test_a_truncation_during_a_compaction_pass_changes_no_outcome() -> None:
+    assert run_seed(1735180630, simulation="transactions")
+
+
 def no_op(*_: object) -> None:
     """Replaces a function that a mutant disables."""
 

@@ -86,6 +86,8 @@ class PreparedSwap(msgspec.Struct, eq=False):
     swapped: bool | None = None
     trimmed_to: int = 0
     """For a result of `trim`, the log start offset below which the batches were emptied (S7). Otherwise 0."""
+    resolved_to: int = 0
+    """For a result of `rewrite`, the offset below which no batch is transactional after the swap (T9). Otherwise 0."""
 
 
 class PassReport(msgspec.Struct):
@@ -263,7 +265,8 @@ class CompactionPass:
         self._update_report(sources, record_filter, replacement)
         if replacement is None:
             return sources, None
-        return sources, PreparedSwap(tuple(sources), replacement, source.generation, record_filter.tombstone_horizon)
+        horizon, resolved_to = record_filter.tombstone_horizon, min(self.end_offset, replacement.next_offset)
+        return sources, PreparedSwap(tuple(sources), replacement, source.generation, horizon, resolved_to=resolved_to)
 
     def _filter_segment(self, segment: Segment, record_filter: CompactionFilter, writer: SwapWriter) -> None:
         for run in self._runs(segment, segment.base_offset):

@@ -85,6 +85,8 @@ class ProducerStateManager:
         """Return the state of a log from `start` to `end`, and its valid transaction files. Raises `CorruptLog`."""
         loader = TransactionLoader(self._fs, self._epochs, min(self.transactions_from, end), start)
         transactions = loader.load(segments, end)
+        # A reader may still hold an aborted batch that an unfinished compaction pass has removed from the segments.
+        transactions.forget_below(min(self.transactions.known_from, end))
         table = restore(self._fs, self._directory, segments, end, now_ms, [], transactions.open)
         return table, transactions, loader.valid_files
 

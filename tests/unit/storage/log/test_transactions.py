@@ -320,6 +320,22 @@ def test_compaction_waits_for_an_open_transaction(tmp_path: Path) -> None:
     assert log.compaction.backlog(NOW).due
 
 
+@pytest.mark.parametrize("truncates_marker", [False, True])
+def test_an_earlier_read_never_takes_an_abort_for_a_commit_during_a_pass(tmp_path, truncates_marker):
+    """A truncation derives the outcomes from the log, and a merged segment has neither the batch nor its file."""
+    log = new_log(tmp_path, COMPACTED)
+    replicate(log, transactional(3, b"kept"), marker(3, commit=True), roll=True)
+    replicate(log, transactional(1, b"aborted"), roll=True)
+    put(log, marker(1, commit=False), transactional(2, b"open"))
+    read_earlier = batches_of(log)[2][0]
+    compaction = log.compaction.begin_pass(2, NOW, budget=10**6, salt=bytes(16), pace=lambda _: None, keep_free=0)
+    compaction.build_key_map()
+    assert [log.swap(prepared) for prepared in compaction.rewrite()] == [True]
+    log.truncate_to(3 if truncates_marker else 4)
+    with pytest.raises(NotReady):
+        log.is_aborted(read_earlier)
+
+
 def test_compaction_resolves_batches_and_later_expires_their_markers(tmp_path: Path) -> None:
     log = new_log(tmp_path, COMPACTED)
     replicate(log, transactional(1, b"kept"), marker(1, commit=True))
