@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import Moment
+from flyq.groups.pauses.status import pause_infos
 from flyq.metadata.commands.commands import AddPartitions, CreateTopic, DeleteTopic, SetFeatureLevel
 from flyq.metadata.commands.group_commands import (
     CommitKafkaOffsets,
@@ -321,3 +322,17 @@ def test_a_partition_keeps_its_lowest_reported_end_for_exactly_as_long_as_it_is_
         expected = {key: end for key, end in expected.items() if is_paused(pauses, "t", key[1])}
         assert stored_ends(pauses) == expected
         assert decode_image(encode_image(cluster.image)).groups.group(G).pauses == pauses
+
+
+def test_stored_ends_count_towards_the_limit_on_group_state(cluster, monkeypatch):
+    cluster.pause()
+    monkeypatch.setattr("flyq.metadata.controller.group_draft.MAX_OFFSETS_PARTITION_BYTES", 0)
+    assert "has reached the limit" in cluster.refused(StoreEnds(G, [(TOPIC, 1, 3)]), GroupFull)
+
+
+def test_responses_omit_the_stored_ends(cluster):
+    cluster.pause()
+    cluster.ok(StoreEnds(G, [(TOPIC, 1, 3)]))
+    group = cluster.groups.group(G)
+    assert stored_ends(group.pauses) == {(TOPIC, 1): 3}
+    assert [info.ends for info in pause_infos(cluster.image, group, 20)] == [()]
