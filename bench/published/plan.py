@@ -279,10 +279,7 @@ LINES = (
     *(line for workload in SIZING for line in workload),
 )
 ROWS = tuple(dict.fromkeys(row for line in LINES for row in line.rows))
-NEW_ROWS = tuple(
-    _fleet(action, _ONE_FSYNC)._replace(system="kafka")
-    for action in ("produce-1", "produce-12", "commit-1", "commit-8", "commit-50")
-)
+NEW_ROWS: tuple[Row, ...] = ()
 """The rows that were added after the published run. The manual leaves out their lines until a run has them."""
 
 
