@@ -2,8 +2,8 @@
 #   make demo             send the standard library through three brokers, kill leaders, compare every file
 #   make test             the fast tests                                         TIERS="slow heavy" ARGS="-k words"
 #   make test-changed     only the test files that a change can reach            TIERS="fast slow" ARGS=--list
-#   make test-all         every test and check                                   PART=ci, 1, 2 or 3
-#   make release-check    CI, all releases' data, upgrades, simulations, chaos   SEED= FLYQ_TEST_PRIVILEGED=1
+#   make test-all         every test and check                                   PART=ci, extended, 1, 2 or 3
+#   make release-check    CI, extended and upgrade tests, simulations, chaos     SEED= FLYQ_TEST_PRIVILEGED=1
 #   make test-arm         test on aarch64 under QEMU; installing it needs root   FLYQ_TEST_PRIVILEGED=1
 #   make lint             ruff, mypy, the import contracts, and Deno for the dashboard's script
 #   make docs             build the manual in build/manual; any warning fails

@@ -16,8 +16,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The numbered parts contain the heavy tier. They run nightly and on request.
-        part: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["ci"]' || '["1", "2", "3"]') }}
+        # The other parts contain the extended and the heavy tier. They run nightly and on request.
+        part: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '["ci"]' || '["extended", "1", "2", "3"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     # The privileged tests need root and Debian 12's packages. Some heavy tests need Go.

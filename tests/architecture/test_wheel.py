@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from flyq.version import __version__
-from tests.support.deployment.distributions import distributions
+from tests.support.deployment.distributions import build, distributions
 from tools import release
 from tools.build_accelerator import find_modules
 
@@ -81,10 +81,14 @@ def accelerator_state(python: str | Path, path: Path | str = "") -> str:
     return run(python, "-c", f"{code}; print(a.UNAVAILABLE)", path).strip()
 
 
-def test_the_wheel_has_the_accelerator_where_a_compiler_exists(dist: Path, installed: Path, monkeypatch) -> None:
+def require_compiler() -> None:
     compiler = shutil.which(sysconfig.get_config_var("CC").split()[0])
     if not (compiler and Path(sysconfig.get_path("include"), "Python.h").exists()):
         pytest.skip("needs a C compiler and the Python headers")
+
+
+def test_the_wheel_has_the_accelerator_where_a_compiler_exists(dist: Path, installed: Path, monkeypatch) -> None:
+    require_compiler()
     [wheel] = dist.glob("*.whl")
     assert not wheel.name.endswith("-any.whl")
     compiled = {name.partition(".")[0] for name in zipfile.ZipFile(wheel).namelist() if name.endswith(".so")}
@@ -92,6 +96,16 @@ def test_the_wheel_has_the_accelerator_where_a_compiler_exists(dist: Path, insta
     assert accelerator_state(installed / "bin" / "python") == accelerator_state(sys.executable) == "None"
     monkeypatch.setenv("FLYQ_NO_EXTENSIONS", "1")
     assert accelerator_state(installed / "bin" / "python") == "FLYQ_NO_EXTENSIONS is set"
+
+
+@pytest.mark.extended
+def test_a_users_build_has_the_accelerator_without_a_cache(tmp_path: Path) -> None:
+    require_compiler()
+    build(tmp_path)
+    [wheel] = tmp_path.glob("*.whl")
+    shutil.unpack_archive(wheel, tmp_path, "zip")
+    assert len(list(tmp_path.rglob("*.so"))) == len(find_modules(ROOT))
+    assert accelerator_state(sys.executable, tmp_path) == "None"
 
 
 def test_without_a_compiler_the_wheel_is_pure_python(tmp_path: Path, monkeypatch) -> None:

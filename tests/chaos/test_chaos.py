@@ -22,7 +22,8 @@ from tests.support.seed import SEED
 pytestmark = pytest.mark.slow
 
 STEPS = int(os.environ.get("FLYQ_CHAOS_STEPS", "36"))
-STEPS_IN_CI = 15
+STEPS_IN_CI = 6
+STEPS_IN_RELEASE_CHECK = 15
 KINDS = 14
 ACKNOWLEDGED_PER_STEP = 833
 
@@ -34,7 +35,14 @@ async def wait_for_progress(context: FaultContext, workload: Workload, step: Ste
 
 
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
-@pytest.mark.parametrize("steps", [min(STEPS, STEPS_IN_CI), pytest.param(STEPS, marks=pytest.mark.heavy)])
+@pytest.mark.parametrize(
+    "steps",
+    [
+        min(STEPS, STEPS_IN_CI),
+        pytest.param(min(STEPS, STEPS_IN_RELEASE_CHECK), marks=pytest.mark.extended),
+        pytest.param(STEPS, marks=pytest.mark.heavy),
+    ],
+)
 async def test_acknowledged_records_survive_chaos(tmp_path: Path, steps: int) -> None:
     privileged = not why_unprivileged()
     # Voter changes, queues and the outbox are left to the campaigns: their extra processes would slow every step.

@@ -9,12 +9,13 @@ import pytest
 from flyq.model.ids import TopicPartition
 from tests.compat.checks import assert_healthy
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, JOURNAL_RELEASES, TIMEOUT, on_releases
+from tests.compat.versions import CURRENT, JOURNAL_RELEASES, PREVIOUS, TIMEOUT, on_releases
 from tests.support.brokers.journal_writes import PARTITIONS, write, write_until
 
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.extended_except("0.5.0", PREVIOUS)
 @on_releases(*JOURNAL_RELEASES)
 async def test_a_journal_restores_its_records_after_an_upgrade(release, tmp_path):
     async with deploy(release, tmp_path, "standalone") as cluster, asyncio.timeout(TIMEOUT):

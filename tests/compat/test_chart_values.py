@@ -16,6 +16,7 @@ from flyq.app.kubernetes.pod import read_pod
 from flyq.app.kubernetes.run_files import user_settings
 from tests.compat.versions import (
     CURRENT,
+    PREVIOUS,
     TRANSACTION_RELEASES,
     Version,
     on_releases,
@@ -261,6 +262,7 @@ def test_an_upgrade_that_reuses_the_released_defaults_gets_the_new_ones(previous
     assert render(CHANGED, chart=str(reusing)) == render(CHANGED)
 
 
+@pytest.mark.extended_except("0.3.0", PREVIOUS)
 @on_releases(*TRANSACTION_RELEASES)
 @pytest.mark.privileged
 @pytest.mark.parametrize(("installed", "wanted"), [(1, 3), (5, 3)])

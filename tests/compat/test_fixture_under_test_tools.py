@@ -175,6 +175,7 @@ def run_pytest(directory, tests, *arguments, application=""):
     return done.stdout
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize("preloaded", ["", "import shop"], ids=["nothing-loaded", "core-partly-loaded"])
 def test_patched_sys_modules(tmp_path, preloaded):
     assert "4 passed" in run_pytest(tmp_path, preloaded + PATCHED_MODULES, application=APPLICATION)
@@ -199,6 +200,7 @@ def test_only_a_suite_that_uses_flyq_gets_the_import_hook(tmp_path):
     assert "1 passed" in run_pytest(tmp_path, UNRELATED)
 
 
+@pytest.mark.extended
 def test_coverage_of_a_module_whose_package_imports_flyq(tmp_path):
     report = run_pytest(tmp_path, COVERED, "-p", "pytest_cov", "--cov=shop.orders", application=APPLICATION)
     assert "1 passed" in report and "100%" in report

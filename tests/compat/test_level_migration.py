@@ -51,6 +51,7 @@ def test_only_the_releases_before_the_oldest_accepted_one_are_refused():
     assert list(filter(is_too_old, RELEASES)) == TOO_OLD
 
 
+@pytest.mark.extended
 @on_releases(pytest.param("0.1.0", marks=pytest.mark.heavy), "0.8.0")
 async def test_a_broker_that_skipped_a_release_waits_and_can_go_through_it(release, last_low_level, previous, tmp_path):
     async with deploy(release, tmp_path, "cluster") as cluster:

@@ -189,6 +189,7 @@ async def test_an_outbox_backlog_under_a_quota_has_no_transaction_timeout(shop: 
     assert [int(value[-3:]) for value in await shop.results()] == list(range(515))
 
 
+@pytest.mark.extended_except(PREVIOUS)
 async def test_an_operators_cron_script(installation: Installation, tmp_path: Path) -> None:
     """It has a new 30-day token. A topic has two replicas, and its validator has just rejected a malformed record."""
 

@@ -10,7 +10,7 @@ import flyq
 from flyq.outbox.checkpoint import count_relays, last_checkpoint, outbox_name
 from flyq.outbox.sqlalchemy import SqlAlchemyStore
 from tests.compat.deployment import deploy, replace
-from tests.compat.versions import CURRENT, RELEASES, TIMEOUT, on_releases
+from tests.compat.versions import CURRENT, PREVIOUS, RELEASES, TIMEOUT, on_releases
 from tests.support.applications.outbox import execute, save, waiting
 from tests.support.backup.backups import contents
 from tests.support.waiting import until
@@ -55,6 +55,7 @@ async def test_relays_take_over_in_both_directions(previous, flyq_broker, tmp_pa
     assert [int(record.value) for record in await flyq_broker.aio.read_records("orders")] == list(range(count))
 
 
+@pytest.mark.extended_except("0.4.0", PREVIOUS)
 @on_releases(*list(RELEASES)[3:])
 async def test_a_relay_continues_from_a_released_checkpoint(release, tmp_path):
     url = f"sqlite:///{tmp_path}/db?timeout=60"

@@ -29,6 +29,7 @@ async def running(version: Version, directory: Path) -> AsyncIterator[ProcessClu
         await cluster.close()
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 @on_releases("0.11.0")
 async def test_a_write_that_an_old_leader_accepted_stops_registrations(release, previous, tmp_path):

@@ -9,7 +9,7 @@ from flyq import Client
 from flyq.client.bulk.remote import Remote
 from flyq.metadata.image.group_configs import SESSION_MS
 from tests.compat.deployment import deploy, replace
-from tests.compat.versions import CURRENT, STANDBY_RELEASES, Version, on_releases
+from tests.compat.versions import CURRENT, PREVIOUS, STANDBY_RELEASES, Version, on_releases
 from tests.support.backup.backups import ORDERS, broker, contents, produce
 from tests.support.backup.failover import end_of_epoch, new_producer_id
 from tests.support.waiting import until
@@ -17,6 +17,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.extended_except("0.8.0", PREVIOUS)
 @on_releases(*STANDBY_RELEASES)
 @pytest.mark.parametrize("command", ["current", "previous"])
 async def test_a_standby_continues_and_fails_over(

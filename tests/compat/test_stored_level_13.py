@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, DESCRIPTION_RELEASES, TIERED_RELEASES, on_releases
+from tests.compat.versions import CURRENT, DESCRIPTION_RELEASES, PREVIOUS, TIERED_RELEASES, on_releases
 from tests.support.backup.backups import broker, contents, produce
 from tests.support.clusters.demotion import described, until_out_of_path
 from tests.support.waiting import until
@@ -67,6 +67,7 @@ async def test_a_store_is_restored_by_its_descriptions(release, tmp_path):
         assert (await new.admin.describe_topics(["orders"]))["orders"].configs["segment.bytes"].value == "4096"
 
 
+@pytest.mark.extended_except("0.9.0", PREVIOUS)
 @on_releases(*TIERED_RELEASES)
 async def test_a_demotion_outlasts_the_upgrade(release, tmp_path):
     async with deploy(release, tmp_path, "cluster") as cluster:

@@ -14,7 +14,7 @@ from flyq import TopicPartition
 from flyq.host.ports import free_ports
 from tests.compat.checks import assert_healthy, cli, dump
 from tests.compat.deployment import deploy, start
-from tests.compat.versions import CURRENT, KAFKA_RELEASES, Version, on_releases
+from tests.compat.versions import CURRENT, KAFKA_RELEASES, PREVIOUS, Version, on_releases
 from tests.integration.cluster.replicated_metadata import wait_for_metadata
 from tests.support.clusters.cluster import ProcessCluster
 from tests.support.clusters.scaling import adopt
@@ -49,6 +49,7 @@ async def grow(release: Version, cluster: ProcessCluster) -> None:
     await start(release, *cluster.nodes.values())
 
 
+@pytest.mark.extended_except("0.2.0", PREVIOUS)
 async def test_a_grown_cluster_that_was_killed_during_a_move(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path, "standalone", kafka=True) as cluster:
         await run_both(release, "populate", cluster)
@@ -75,6 +76,7 @@ async def test_a_grown_cluster_that_was_killed_during_a_move(release: Version, t
         await assert_healthy(cluster)
 
 
+@pytest.mark.extended_except("0.2.0", PREVIOUS)
 async def test_a_backup_is_restored_and_updated(release: Version, tmp_path: Path) -> None:
     backup, updated = tmp_path / "backup", tmp_path / "updated"
     async with deploy(release, tmp_path / "old", "cluster", kafka=True) as old:

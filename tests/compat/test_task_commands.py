@@ -76,6 +76,7 @@ def test_an_option_of_manage_py_and_the_work_of_a_subclass(site):
     assert site.log.count("work.Command overrides handle()") == 1
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize("is_called", [False, True])
 def test_the_options_of_a_subclass_reach_each_child(site, is_called):
     site.write("shop/management/commands/work.py", WITH_HOOK)
@@ -88,6 +89,7 @@ def test_the_options_of_a_subclass_reach_each_child(site, is_called):
     assert "overrides" not in site.log
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize(
     ("tenant", "cause"), [("1", "set_up_child failed: AttributeError"), ("sys.stdin", "'tenant' cannot be passed")]
 )

@@ -17,7 +17,7 @@ from tests.compat.checks import assert_healthy, cli, wait_for_progress
 from tests.compat.deployment import deploy, replace, start
 from tests.compat.pinned import fields
 from tests.compat.piped_process import PipedProcess
-from tests.compat.versions import CURRENT, TIMEOUT, TRANSACTION_RELEASES, Version, on_releases
+from tests.compat.versions import CURRENT, PREVIOUS, TIMEOUT, TRANSACTION_RELEASES, Version, on_releases
 from tests.support.clusters.cluster import ProcessCluster
 
 pytestmark = pytest.mark.slow
@@ -61,6 +61,7 @@ async def force_snapshot(cluster: ProcessCluster) -> None:
             await consumer.commit(dict.fromkeys(partitions, OffsetAndMetadata(0, metadata=f"{number:4096}")))
 
 
+@pytest.mark.extended_except("standalone", "0.3.0", PREVIOUS)
 @on_releases(*TRANSACTION_RELEASES)
 @pytest.mark.parametrize(("kind", "shutdown"), [("standalone", "snapshot"), ("cluster", "kill")])
 async def test_released_transactions_continue(
@@ -115,6 +116,7 @@ async def list_backups(version: Version, directory: Path) -> list[dict[str, Any]
     return sorted(listed["backups"], key=lambda backup: backup["created_ms"])
 
 
+@pytest.mark.extended_except("0.3.0", PREVIOUS)
 @on_releases(*TRANSACTION_RELEASES)
 async def test_a_backup_history_is_continued_and_restored(release: Version, previous: Version, tmp_path: Path) -> None:
     backup = tmp_path / "backup"

@@ -137,6 +137,7 @@ def run_application(engine: DockerEngine, directory: Path, compose_file: str) ->
     assert output.splitlines()[-1] == "b'from a container' b'from a container'"
 
 
+@pytest.mark.extended
 def test_a_health_check_and_an_init_container_need_only_the_image_changed(engine: DockerEngine, tmp_path: Path) -> None:
     run_application(engine, tmp_path, WITH_SCRIPTS)
     shell(engine, tmp_path, "docker-compose kill")
@@ -221,6 +222,7 @@ def test_the_kafka_module_of_testcontainers(engine: DockerEngine, monkeypatch: p
 EDITS_A_HOOK = "sed -i /zk-ready/d $0/ensure && echo 'echo edited' >>$0/ensure && $0/run KAFKA_NUM_PARTITIONS=2"
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize(
     ("command", "output"),
     [

@@ -40,10 +40,9 @@ def plan(variables, *, for_release=False):
             Job(f"{job}-interpreted", test + on_source, f"{options} --interpreted"),
         ]
 
-    ci = [
+    first_jobs = [
         Job("lint-and-build", ["--jobs=3", "--keep-going", *build_wheel, "lint", "docs"], None),
         *tier("fast", "fast", compiled=variables.get("COMPILED") == "1"),
-        *tier("slow", "slow"),
     ]
     further_jobs = {
         1: [
@@ -54,7 +53,7 @@ def plan(variables, *, for_release=False):
         2: [*[Job("fast-on-wheel", ["test", *on_wheel])] * uses_wheel, Job("debian", ["test-debian", "PYTHON="])],
         3: [Job("identity-providers", ["test-oauth"], None)],
     }
-    parts = {"ci": ci} | {
+    parts = {"ci": first_jobs + tier("slow", "slow"), "extended": tier("extended", "extended")} | {
         str(part): tier("heavy", f"heavy-{part}", options=f"--part={part}") + further_jobs[part] for part in PARTS
     }
     if not for_release:
@@ -62,7 +61,8 @@ def plan(variables, *, for_release=False):
     build = on_wheel if uses_wheel else on_source
     return {
         RELEASE: [
-            *ci,
+            *first_jobs,
+            *tier("slow extended", "slow-and-extended"),
             Job("releases", ["test", "TIERS=heavy", *build], "tests/compat"),
             Job("simulations", ["sim", *build], None),
             Job("chaos", ["chaos", "MINUTES=10", _RELEASE_CHAOS, *build], None),

@@ -24,6 +24,7 @@ def crashes(simulation: str, shard: int) -> int:
     return sum(run_seed(seed, RUN_STEPS, simulation) for seed in range(FIRST + shard, FIRST + SEEDS, SHARDS))
 
 
+@pytest.mark.extended_except(first=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_a_recovered_log_matches_the_written_records(shard: int) -> None:
@@ -50,6 +51,7 @@ def test_regression_seeds(seed: int, bug: str) -> None:
     assert run_seed(seed) > 0, bug
 
 
+@pytest.mark.extended_except(first=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_a_broker_finds_its_partitions_and_reports_its_losses(shard: int) -> None:

@@ -38,6 +38,7 @@ def probe(port, path="livez"):
         return response.read().decode()
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize(
     ("source", "option"), [*((source, "--processes=1") for source in SOURCES), ("queue", "--reload")]
 )

@@ -115,6 +115,7 @@ def check(run, kinds):
     assert attempts == expected | {kind: [1, *expected[kind][:-1]] for kind in DECLARED_OUTAGES if kind in kinds}
 
 
+@pytest.mark.extended_except("-coroutine", "-thread", "command-queue-child")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "path",

@@ -22,6 +22,7 @@ def due_ms(headers):
     return int(dict(headers)["flyq-not-before"])
 
 
+@pytest.mark.extended_except("sync-", "asyncio-", "command-")
 @pytest.mark.parametrize("path", [path for path in PATHS if path.source == "queue"], ids=str)
 def test_a_handler_gets_a_job_when_it_is_due(start, broker, path):
     run = start(path)

@@ -92,6 +92,7 @@ async def test_the_server_has_finished_starting(server_directory):
             assert response.status == 200, await response.text()
 
 
+@pytest.mark.extended
 async def test_commands_undo_a_mistaken_delete_records(source, url):
     await produce(source, range(5), bytes(3 << 20))
     expected, first = await contents(source), await run(source, "create", url)

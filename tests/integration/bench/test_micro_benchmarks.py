@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[3]
 
 
+@pytest.mark.extended
 def test_every_benchmark_runs_once() -> None:
     command = (sys.executable, "-m", "pytest", "bench/micro", "--benchmark-disable", "-q", "-p", "no:cacheprovider")
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=120)

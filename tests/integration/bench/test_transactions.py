@@ -49,6 +49,7 @@ async def test_a_run_is_verified_and_reported(flyq_broker: FlyqBroker, tmp_path:
     assert tables(results, TARGETS).count(f"`{KAFKA_SINGLE}`") == 2
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize(
     ("action", "client"), [("handle", "worker"), ("copy", "sync"), (QUEUE, "worker"), ("copy", BATCH_WORKER)]
 )

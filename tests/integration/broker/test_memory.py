@@ -121,6 +121,7 @@ async def early_bytes(victim: Victim) -> list[asyncio.StreamWriter]:
     return writers
 
 
+@pytest.mark.extended_except("large_frames_that_never_end", "readers_that_never_read")
 @pytest.mark.parametrize(
     "attack",
     [

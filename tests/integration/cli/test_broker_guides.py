@@ -22,6 +22,7 @@ def outline(output):
     return [" ".join(TIMES.sub("TIME", line).split()) for line in output.splitlines()]
 
 
+@pytest.mark.extended_except("concepts", "set-retention")
 @pytest.mark.parametrize("page", [*TASKS, "compaction"])
 def test_the_commands(page, shell, tmp_path, flyq):
     # The pages share a broker, and one of them changes this default.

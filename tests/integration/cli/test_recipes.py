@@ -96,6 +96,7 @@ def test_no_file_has_the_erased_value(broker_shell, tmp_path):
         ]
 
 
+@pytest.mark.extended
 def test_a_renamed_topic_keeps_its_groups_and_queues(shell, address, tmp_path):
     steps = steps_of("guides/rename-a-topic.md")
     for step in steps:
@@ -111,6 +112,7 @@ def test_a_renamed_topic_keeps_its_groups_and_queues(shell, address, tmp_path):
             assert {job.record.value for _, job in zip(range(2), worker, strict=False)} == {b"jam", b"cake"}
 
 
+@pytest.mark.extended
 async def test_writes_continue_during_a_reboot(path, tmp_path):
     """A local process stands in for the machine: `systemctl stop` sends it SIGTERM, and the reboot starts it."""
     async with LocalCluster(str(tmp_path)) as cluster, cluster.connect("shop") as client, client.producer() as producer:

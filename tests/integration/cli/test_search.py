@@ -32,6 +32,7 @@ def options_of(search):
     return ["--unescape", *(f"{name}={value}" for name, value in options.items() if value is not None)]
 
 
+@pytest.mark.extended
 def test_generated_searches(flyq, address, stored):
     for number, search in enumerate(searches.searches(stored, 10)):
         assert asyncio.run(searches.over_http(address, search, (7, 500)[number % 2])) == search.expected, search[:3]

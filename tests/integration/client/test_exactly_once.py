@@ -164,6 +164,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
         made.kill()
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize("policy", ["group", "os"])
 async def test_kill_9_of_the_broker_under_load(server: Server, policy: str) -> None:
     """The producer rides through three deaths of the broker; the state comes back from the log."""

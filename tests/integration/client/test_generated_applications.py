@@ -49,6 +49,7 @@ def keys_in(client, topic):
     return {int(record.key) for batch in client.read(topic) for record in batch.records}
 
 
+@pytest.mark.extended_except(first=10)
 @pytest.mark.parametrize("number", range(len(CASES)), ids=["-".join(map(str, choices)) for choices in CASES])
 def test_an_application(cluster, client, number):
     name, choices = f"t{number}", CASES[number]

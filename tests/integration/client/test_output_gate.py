@@ -589,6 +589,7 @@ async def worker_process(broker, name, directory, arguments, raises):
         await process.communicate()
 
 
+@pytest.mark.extended_except(first=2)
 @pytest.mark.parametrize("isolation", ["", "--isolate --concurrency 1"])
 @pytest.mark.parametrize(
     "arguments",
@@ -607,6 +608,7 @@ async def test_a_worker_process_watches_the_producers_of_other_clients(
     assert await committed(client, name) <= REFUSED
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("isolation", ["", "--isolate --concurrency 1"])
 async def test_best_effort_does_not_stop_a_worker_process(broker, client, name, tmp_path, isolation):
     async with worker_process(broker, name, tmp_path, f"{isolation} application:plain -t", raises=False):

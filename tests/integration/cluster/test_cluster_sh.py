@@ -88,6 +88,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Script]:
         made("down")
 
 
+@pytest.mark.extended
 def test_cluster_lifecycle(script: Script) -> None:
     out = script("up")
     (bootstrap,) = re.findall(r"^bootstrap: (.+)$", out, re.MULTILINE)

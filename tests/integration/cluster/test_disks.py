@@ -72,6 +72,7 @@ async def test_damage_in_flushed_data_of_a_killed_follower_is_found_at_startup(c
         await is_healthy(cluster, follower)
 
 
+@pytest.mark.extended
 async def test_a_repaired_replica_that_leads_again_is_healthy(cluster: ProcessCluster) -> None:
     """No health check runs between the repair and the election."""
     async with Traffic(cluster, partitions=1) as traffic:
@@ -222,6 +223,7 @@ async def test_a_full_disk(disk: LoopDisk, tmp_path: Path, leads_raft: bool) -> 
         await made.stop()
 
 
+@pytest.mark.extended
 @pytest.mark.privileged
 async def test_retention_frees_the_disk_of_a_follower(disk: LoopDisk, tmp_path: Path) -> None:
     """S7: the leader has room, and for its own disk would wait until the whole segment can be deleted."""

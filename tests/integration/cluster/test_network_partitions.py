@@ -12,6 +12,7 @@ from tests.support.network.netns import NetnsCluster
 pytestmark = pytest.mark.privileged
 
 
+@pytest.mark.extended_except("alone", "hears-no-peer")
 @pytest.mark.parametrize(
     ("how", "clients"),
     [("cut", True), ("cut", False), ("deafen", False), ("mute", False)],

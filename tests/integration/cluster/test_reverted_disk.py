@@ -73,6 +73,7 @@ async def test_a_tail_that_its_producer_sent_again_is_not_reported(cluster):
     await until_health(cluster, late, "")
 
 
+@pytest.mark.extended
 async def test_a_quorum_of_a_reverted_and_a_stale_broker_is_reported(cluster):
     intact, reverted, stale = cluster.nodes.values()
     # An election after the snapshot would let the quorum reuse its term, which stops `intact` with `metadata-differs`.
@@ -101,6 +102,7 @@ async def test_a_quorum_of_a_reverted_and_a_stale_broker_is_reported(cluster):
     await until_health(cluster, intact, "")
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize("reverted", [True, False])
 async def test_a_replica_that_moved_away_keeps_only_what_the_leader_lacks(cluster, reverted):
     away, two, three = cluster.nodes.values()

@@ -45,6 +45,7 @@ async def test_a_demoted_broker_is_used_only_while_it_is_needed(tmp_path, capsys
         await traffic.verify()
 
 
+@pytest.mark.extended
 async def test_a_stop_first_readmits_the_demoted_broker_and_a_cancellation_outlasts_restarts(tmp_path, capsys):
     async with ProcessCluster(tmp_path) as cluster, Traffic(cluster, senders=1, rate=20) as traffic:
         first, second, slow = cluster.nodes.values()

@@ -263,6 +263,7 @@ async def test_no_job_is_skipped_when_the_survivor_lacks_finished_ones(tmp_path:
         assert await run_jobs(client, 3) == [b"a", b"b", b"c"]
 
 
+@pytest.mark.extended
 async def test_a_second_recovered_survivor_keeps_its_sole_replica_but_not_its_commits(tmp_path: Path) -> None:
     async def commit(client: Client, note: bytes) -> None:
         await client.admin.reset_group_offsets("g", {TopicPartition("jobs", 0): OffsetAndMetadata(0, note.decode())})
@@ -301,6 +302,7 @@ async def test_a_second_recovered_survivor_keeps_its_sole_replica_but_not_its_co
         assert await has_logged(b"kept commit") and not await has_logged(b"lost commit")
 
 
+@pytest.mark.extended
 async def test_a_sole_founder_returns_after_a_recovery_from_its_observer(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path / "new", 1) as cluster:
         client = await cluster.client()
@@ -320,6 +322,7 @@ async def test_a_sole_founder_returns_after_a_recovery_from_its_observer(tmp_pat
         await round_trip(client, b"after")
 
 
+@pytest.mark.extended
 async def test_a_decommissioned_voter_passes_its_vote_to_an_observer(tmp_path: Path) -> None:
     async with KafkaCluster(tmp_path / "new") as cluster:
         client = await cluster.client()

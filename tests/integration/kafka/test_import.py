@@ -430,6 +430,7 @@ async def test_a_copy_that_may_differ_is_refused(m, monkeypatch):
     assert await m.closed() == {"orders"}
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize("side", ["source", "destination"])
 async def test_a_leader_is_killed_midway(m, tmp_path, monkeypatch, side):
     async def fail_over():

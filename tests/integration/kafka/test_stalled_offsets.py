@@ -52,6 +52,7 @@ print(Consumer(settings | {"group.id": "g"}).committed([TopicPartition("t", 0)],
 """
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize(
     ("transactional_id", "fault"),
     [("other", "kill"), ("g", "stop"), ("other", "restart")],  # the id "g" has the same coordinator as the group

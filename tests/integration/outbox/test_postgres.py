@@ -155,6 +155,7 @@ def test_the_location_depends_on_the_database_but_not_on_the_user(postgres, engi
     assert own == same != other and "system" in own
 
 
+@pytest.mark.extended
 def test_the_fastapi_example(postgres, spawn):
     url = f"postgresql+asyncpg://test@127.0.0.1:{postgres.port}/{postgres.create_database()}"
     tests = spawn("pytest -p no:cacheprovider", EXAMPLE.with_name("fastapi_orders"), TEST_DATABASE_URL=url)
@@ -285,6 +286,7 @@ from shop.wsgi import application
 """
 
 
+@pytest.mark.extended
 def test_the_django_example_handles_every_order_through_an_outage(postgres, flyq_cluster, spawn, tmp_path):
     connection = {"BOOTSTRAP_SERVERS": flyq_cluster.bootstrap_servers}
     (tmp_path / "traced_settings.py").write_text(f"{TRACED_SETTINGS}\nFLYQ_CONNECTION = {connection}")

@@ -37,6 +37,7 @@ async def fill(client):
         await client.admin.reset_group_offsets(group, {TopicPartition("orders", 0): 0})
 
 
+@pytest.mark.extended
 async def test_links_searches_and_the_keyboard(tmp_path):
     need_browser()
     async with (

@@ -73,6 +73,7 @@ def response(partition, timestamps, *, timed_out=False):
     }
 
 
+@pytest.mark.extended
 async def test_a_search_leaves_no_gap_after_a_timeout(cluster, browser):
     """The first response omits partition 1, whose records are older and need two more responses."""
     responses = [response(0, [50, 60, 70], timed_out=True), response(1, [10]), response(1, [20, 30])]

@@ -115,6 +115,7 @@ async def applications(address):
         await run
 
 
+@pytest.mark.extended
 async def test_no_page_overflows_or_cuts_a_name(tmp_path, monkeypatch):
     dashboard.need_browser()
     monkeypatch.setattr(client_failures.FailureSeries, "persists", lambda *_: True)

@@ -40,6 +40,7 @@ async def test_a_cluster_agrees_and_a_restart_keeps_it(cluster_of: ClusterOf) ->
     assert all(status["base_index"] > 0 for status in statuses)
 
 
+@pytest.mark.extended_except("leader", "all")
 @pytest.mark.parametrize("victim_role", ["leader", "follower", "all"])
 async def test_kill_9(cluster_of: ClusterOf, victim_role: str) -> None:
     cluster = await cluster_of(raft=SHORT_TIMEOUTS, snapshot_bytes=40_000)
@@ -62,6 +63,7 @@ async def test_kill_9(cluster_of: ClusterOf, victim_role: str) -> None:
     await load.check()
 
 
+@pytest.mark.extended
 async def test_repeated_kills(cluster_of: ClusterOf) -> None:
     """Random victims at random moments, mostly before an election is over; one or more at once, under load and with
     many snapshots."""

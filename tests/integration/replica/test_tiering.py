@@ -383,6 +383,7 @@ async def test_lost_rows_are_reported_and_their_objects_stay(rig):
     assert await rig.numbers() == [*range(end, 20), *range(20)] and not rig.tiered.problems()
 
 
+@pytest.mark.extended
 async def test_apply_sets_and_exports_the_settings_and_does_not_end_tiering_by_omission(rig, tmp_path):
     async def admin(*arguments):
         command = [sys.executable, "-m", "flyq", "admin", *arguments, "-b", rig.broker.address]

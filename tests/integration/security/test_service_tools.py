@@ -129,6 +129,7 @@ async def test_a_write_quota_delays_a_replay_between_its_transactions(secure, op
     assert await keys(operator) == list(range(150))
 
 
+@pytest.mark.extended
 async def test_a_throttled_relay_keeps_the_rows_of_a_forbidden_topic(secure, operator, python, tmp_path):
     kinds = ResourceKind.TOPIC, ResourceKind.GROUP, ResourceKind.TRANSACTIONAL_ID
     own = [Acl("User:app", Operation.ALL, kind, "flyq-outbox-", prefix=True) for kind in kinds]

@@ -137,6 +137,7 @@ def application(environ, start_response):
 """
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize("options", ["--workers=1", "--workers=2 --preload"])
 def test_django_under_gunicorn(client: sync.Client, address: str, topic: str, tmp_path: Path, options: str) -> None:
     (tmp_path / "web.py").write_text(APPLICATION.format(address=address, topic=topic))

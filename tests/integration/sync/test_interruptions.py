@@ -121,6 +121,7 @@ SENDS = {
 }
 
 
+@pytest.mark.extended_except("and raise")
 @pytest.mark.parametrize("method", SENDS)
 def test_sending(client, topic, then, method):
     numbers, accepted, nested = itertools.count(), [], []
@@ -186,6 +187,7 @@ def take(consumer, method, iterators, found):
         found.append(next(iterators[-1]))
 
 
+@pytest.mark.extended_except("and raise")
 @pytest.mark.parametrize("fetched", [True, False], ids=["fetched", "from the loop"])
 @pytest.mark.parametrize("method", ["getone", "getmany", "batches", "for"])
 def test_reading(client, topic, then, method, fetched):
@@ -213,6 +215,7 @@ def test_reading(client, topic, then, method, fetched):
     assert client.admin.group_offsets(topic)[partition].offset == len(found)
 
 
+@pytest.mark.extended_except("and raise")
 def test_committing(client, topic, then):
     fill(client, topic, 3000)
     partition, count = TopicPartition(topic, 0), 0

@@ -294,6 +294,7 @@ async def test_a_saturated_worker_serves_every_leader(tmp_path: Path) -> None:
     assert min(starts[partition] for partition in range(3)) >= 3
 
 
+@pytest.mark.extended
 async def test_a_long_job_survives_a_rolling_restart_and_a_frozen_leader(tmp_path: Path) -> None:
     starts: Counter[int] = Counter()
     end = asyncio.Event()

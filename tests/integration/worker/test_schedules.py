@@ -162,6 +162,7 @@ def test_a_blocking_worker(flyq_broker):
     assert (record.key, record.value, record.headers[0]) == (b"k", b"value", ("h", b"v"))
 
 
+@pytest.mark.extended_except(first=1)
 @pytest.mark.parametrize("options", ["--processes=2", "--isolate --concurrency=1 --max-jobs=1"])
 def test_the_commands(flyq_broker, tmp_path, options):
     flyq_broker.create_topic("jobs")

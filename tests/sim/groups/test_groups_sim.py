@@ -30,24 +30,28 @@ QUICK_KAFKA = [
 ]
 
 
+@pytest.mark.extended_except(first=10)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 30))
 def test_no_invariant_is_violated(seed: int) -> None:
     run_seed(seed, steps=2000)
 
 
+@pytest.mark.extended_except(first=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 6))
 def test_no_invariant_is_violated_with_kafka_clients(seed: int) -> None:
     run_seed(seed, steps=2000, kafka=True)
 
 
+@pytest.mark.extended_except(first=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 6))
 def test_no_invariant_is_violated_with_pauses(seed: int) -> None:
     run_seed(seed, steps=2000, pauses=True)
 
 
+@pytest.mark.extended_except("o6_", "o7_", "o13_")
 @pytest.mark.slow
 @pytest.mark.parametrize("name", QUICK_KAFKA)
 def test_kafka_mutant_is_detected(name: str) -> None:

@@ -25,6 +25,7 @@ def test_the_same_seed_gives_the_same_trace():
     assert (first.digest, first.counts) == (second.digest, second.counts)
 
 
+@pytest.mark.extended_except("i19_")
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", ["i19_followers_are_polled", "i20_impaired_leaders_stay"])
 def test_a_stall_is_detected(name):

@@ -20,6 +20,7 @@ def test_the_cluster_serves_and_reports_the_link(name):
     assert run_fault(name, FIRST, writes=True).counts["idle"] == 1
 
 
+@pytest.mark.extended_except(first=6)
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_fault_is_survived_only_with_its_rule(name):

@@ -46,12 +46,14 @@ def test_the_same_seed_gives_the_same_trace() -> None:
     assert first.digest != run_seed(4712, 800, raft=False).digest
 
 
+@pytest.mark.extended_except("p1_")
 @pytest.mark.slow
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 100) is not None, f"{name} is not noticed in 100 seeds"
 
 
+@pytest.mark.extended_except("l6_min_isr")
 @pytest.mark.interpreted
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["l6_flushes_are_not_rechecked", "l6_min_isr_is_not_rechecked"])
@@ -99,6 +101,7 @@ def test_requests_wait_for_rounds() -> None:
     assert any(run_seed(seed, raft=False).counts["round with waiting requests"] for seed in range(8))
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_evicting_producers_duplicates_nothing() -> None:
     assert sum(run_seed(seed, evict=True).counts["producer evicted"] for seed in range(8)) > 0
@@ -111,11 +114,13 @@ def test_an_unsafe_eviction_is_detected(name: str) -> None:
     assert hunt(name, 100_000, 30) is not None
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_different_settings_on_each_broker_violate_nothing() -> None:
     assert all(run_seed(seed, settings=True).counts["broker settings"] for seed in range(8))
 
 
+@pytest.mark.extended
 @pytest.mark.slow
 def test_reassignments_violate_nothing() -> None:
     worlds = [run_seed(seed, moves=True) for seed in range(8)]

@@ -12,21 +12,25 @@ from tests.support.seed import FIRST
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.extended_except("operator")
 @pytest.mark.parametrize("name", [DEMOTED, MARKED, "operator of 3, then full"])
 def test_the_cluster_serves_when_a_second_broker_fails(name):
     assert run_scenario(name, FIRST).counts["probe served"]
 
 
+@pytest.mark.extended_except(first=2)
 @pytest.mark.parametrize("name", [name for name, scenario in SCENARIOS.items() if not scenario.second])
 def test_no_broker_is_named(name):
     assert run_scenario(name, FIRST).counts["idle"] == 1
 
 
+@pytest.mark.extended_except("network")
 @pytest.mark.parametrize("name", [UPDATED, "network of 3, with a kill", "hot of 3, with a move"])
 def test_automatic_demotion_is_no_worse_than_doing_nothing(name):
     assert run_scenario(name, FIRST).counts["acked"]
 
 
+@pytest.mark.extended
 def test_a_demoted_broker_that_wins_the_election_completes_the_failover():
     assert run_scenario("network of 3, with a kill", 2745285532).counts["acked"]
 

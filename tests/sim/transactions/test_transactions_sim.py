@@ -32,6 +32,7 @@ QUICK = [
 """Mutants that a few seeds detect; `tests.sim.transactions.mutants` runs them all."""
 
 
+@pytest.mark.extended_except("native", "version-2")
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_no_invariant_is_violated(protocol: str) -> None:

@@ -19,12 +19,13 @@ UNOPTIMIZED = "--optimize=0 -g0"
 
 def distributions(build_once: BuildOnce) -> Path:
     """Return the directory with both files."""
-    return build_once("dist", _build)
+    return build_once("dist", lambda directory: build(directory, FLYQ_BUILD_CACHE=default_directory()))
 
 
-def _build(directory: Path) -> None:
+def build(directory: Path, **variables: str) -> None:
+    """Write both files into `directory`."""
     command = [sys.executable, "-m", "build", "--no-isolation", "--outdir", directory, CHECKOUT]
-    # Building the compiled wheel has cached the accelerator. Tests on the source check a user's build, without a cache.
-    options = {"FLYQ_BUILD_CACHE": default_directory()} if COMPILED_CORE else {"CFLAGS": UNOPTIMIZED}
-    env = environment(PYTHONPATH="", FLYQ_NO_EXTENSIONS="", **options)
+    # Building the compiled wheel has cached the accelerator with the default flags.
+    flags = {} if COMPILED_CORE else {"CFLAGS": UNOPTIMIZED}
+    env = environment(PYTHONPATH="", FLYQ_NO_EXTENSIONS="", **flags, **variables)
     subprocess.run(command, cwd="/", env=env, check=True, timeout=600)

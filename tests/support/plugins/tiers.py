@@ -10,9 +10,9 @@ import pytest
 
 from flyq._build import COMPILED_CORE
 
-TIERS = ("fast", "slow", "heavy")
+TIERS = ("fast", "slow", "extended", "heavy")
 PARTS = (1, 2, 3)
-_NOT_FAST = ("slow", "heavy", "privileged")
+_NOT_FAST = ("slow", "extended", "heavy", "privileged")
 _ANY_NOT_FAST = re.compile(rf"mark\.({'|'.join(_NOT_FAST)})\b")
 _MODULE_MARKERS = re.compile(r"^pytestmark = (\[[^\]]*\]|.*)", re.MULTILINE)
 
@@ -30,6 +30,8 @@ def part_of(path):
 def tier_of(markers):
     if "heavy" in markers:
         return "heavy"
+    if "extended" in markers:
+        return "extended"
     return "fast" if markers.isdisjoint(_NOT_FAST) else "slow"
 
 
@@ -58,6 +60,29 @@ def pytest_ignore_collect(collection_path, config):
         or (COMPILED_CORE and "interpreted" in markers)
     )
     return True if is_ignored else None
+
+
+def _kept_cases(marker, cases):
+    """Return the cases that an `extended_except` marker names by a part of their ID, or by their position."""
+    kept = cases[: marker.kwargs.get("first", 0)]
+    for text in marker.args:
+        matches = [case for case in cases if text in case.callspec.id]
+        if not matches:
+            pytest.fail(f"extended_except: no case of {cases[0].originalname} has {text!r} in its ID", pytrace=False)
+        kept += matches
+    return kept
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem():
+    """Apply `extended_except` here, where a test has all its cases, whichever ones the command line names."""
+    cases = yield
+    if cases and isinstance(cases, list) and (marker := cases[0].get_closest_marker("extended_except")):
+        kept = _kept_cases(marker, cases)
+        for case in cases:
+            if case not in kept:
+                case.add_marker("extended")
+    return cases
 
 
 def _is_selected(item, text, module_markers):

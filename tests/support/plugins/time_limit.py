@@ -15,7 +15,7 @@ import sys
 import pytest
 
 SECONDS = 5 * 60
-SECONDS_BY_MARKER = {"privileged": 30 * 60, "heavy": 20 * 60, "slow": 20 * 60}
+SECONDS_BY_MARKER = {"privileged": 30 * 60, "heavy": 20 * 60, "extended": 20 * 60, "slow": 20 * 60}
 CLEANUP_SECONDS = 30
 INTERRUPTIONS = 3
 _OVERRIDE = os.environ.get("FLYQ_TEST_TIME_LIMIT")

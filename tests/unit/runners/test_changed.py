@@ -104,6 +104,7 @@ def test_a_file_without_tests_of_the_tier_is_not_selected(project):
     assert project.selected("--tier=slow") == ALL | {"slow"}
 
 
+@pytest.mark.extended
 def test_a_file_stays_selected_until_all_its_tests_have_passed(project):
     assert project.run("-n", "0").returncode == 0
     project.replace("flyq/code.py", "'direct'", "'wrong'")

@@ -1,4 +1,4 @@
-"""The jobs of `make test-all` run every test, and run a slow or heavy test only once."""
+"""The jobs of `make test-all` run every test, and run a test that is not fast only once."""
 
 import re
 import subprocess
@@ -17,6 +17,9 @@ FILES = {
     "slow_source": "pytestmark = [\n    pytest.mark.slow,\n    pytest.mark.interpreted,\n]",
     "slow_privileged": "@pytest.mark.privileged",
     "slow_quoted": "'''\npytestmark = pytest.mark.slow\n'''",
+    "extended_case": "pytestmark = pytest.mark.slow\n@pytest.mark.extended",
+    "extended_source": "@pytest.mark.extended\n@pytest.mark.interpreted",
+    "heavy_although_extended": "@pytest.mark.extended\n@pytest.mark.heavy",
     "heavy_module": "pytestmark = pytest.mark.heavy\nprint('imported')",
     "heavy_case": "pytestmark = pytest.mark.slow\n@pytest.mark.heavy",
     "heavy_source": "@pytest.mark.heavy\n@pytest.mark.interpreted",
@@ -52,7 +55,7 @@ def test_each_test_is_in_one_job_of_its_tier(tmp_path):
                 assert part != "ci" or "imported" not in output
                 assert ("only fast tests" in output) == (tier[1] == "fast")
                 for name in re.findall(r"::test_(\w+)", output):
-                    assert name.startswith(tier[1]) and (part == "ci") != name.startswith("heavy")
+                    assert name.startswith(tier[1]) and (part == "ci") == name.startswith(("fast", "slow"))
                     assert compiled != (name == "fast" or name.endswith("source"))
                     runs[name] += 1
     assert runs == dict.fromkeys(FILES, 1)
@@ -65,6 +68,33 @@ def test_a_marker_that_no_job_would_find_is_refused(tmp_path, marker):
     (tmp_path / "test_hidden.py").write_text("from marks import hidden\n@hidden\ndef test_hidden(): ...")
     result = collect(tmp_path, True)
     assert result.returncode == pytest.ExitCode.USAGE_ERROR and "in its own file" in result.stderr
+
+
+CASES = """
+import pytest
+pytestmark = pytest.mark.slow
+@pytest.mark.extended_except({})
+@pytest.mark.parametrize("name", ["one", "two", "three", pytest.param("four", marks=pytest.mark.heavy)])
+def test_cases(name): ...
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arguments", "slow", "extended"),
+    [("'wo', 'ree'", ["two", "three"], ["one"]), ("first=1", ["one"], ["two", "three"])],
+)
+def test_the_cases_that_are_not_excepted_are_extended(tmp_path, arguments, slow, extended):
+    (tmp_path / "test_cases.py").write_text(CASES.format(arguments))
+    for tier, expected in {"slow": slow, "extended": extended}.items():
+        assert re.findall(r"::test_cases\[(\w+)]", collect(tmp_path, True, f"--tier={tier}").stdout) == expected
+
+
+@pytest.mark.slow
+def test_an_exception_that_names_no_case_is_refused(tmp_path):
+    (tmp_path / "test_cases.py").write_text(CASES.format("'two', 'five'"))
+    result = collect(tmp_path, True)
+    assert result.returncode != 0 and "no case of test_cases has 'five' in its ID" in result.stdout
 
 
 @pytest.mark.parametrize(
@@ -93,7 +123,7 @@ def test_a_failed_job_fails_the_run_after_the_others(tmp_path, monkeypatch, caps
         run_all.main(["4"])
 
 
-def test_the_release_check_adds_the_campaigns_on_the_wheel_to_ci(tmp_path, monkeypatch):
+def test_the_release_check_adds_the_extended_tier_and_the_campaigns_on_the_wheel_to_ci(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(run_all.os, "environ", {})
     commands = []
@@ -101,7 +131,10 @@ def test_the_release_check_adds_the_campaigns_on_the_wheel_to_ci(tmp_path, monke
     assert run_all.main(["ci"]) == 0
     ci, commands[:] = list(commands), []
     assert run_all.main(["release"]) == 1
-    assert commands[: len(ci)] == ci
+    assert commands[:2] == ci[:2]
+    for release, slow in zip(commands[2:4], ci[2:], strict=True):
+        assert release[:-1] == [word.replace("TIERS=slow", "TIERS=slow extended") for word in slow[:-1]]
+        assert ("--interpreted" in release[-1]) == ("--interpreted" in slow[-1])
     further = commands[len(ci) :]
     assert [command[2] for command in further] == ["test", "sim", "chaos"]
     assert all("COMPILED=1" in command for command in further)
