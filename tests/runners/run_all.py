@@ -62,7 +62,7 @@ def plan(variables, *, for_release=False):
     return {
         RELEASE: [
             *first_jobs,
-            *tier("slow extended", "slow-and-extended"),
+            *tier("slow extended", "slow"),
             Job("releases", ["test", "TIERS=heavy", *build], "tests/compat"),
             Job("simulations", ["sim", *build], None),
             Job("chaos", ["chaos", "MINUTES=10", _RELEASE_CHAOS, *build], None),

@@ -72,7 +72,7 @@ def test_a_marker_that_no_job_would_find_is_refused(tmp_path, marker):
 
 CASES = """
 import pytest
-pytestmark = pytest.mark.slow
+@pytest.mark.slow
 @pytest.mark.extended_except({})
 @pytest.mark.parametrize("name", ["one", "two", "three", pytest.param("four", marks=pytest.mark.heavy)])
 def test_cases(name): ...
