@@ -97,8 +97,11 @@ async def test_every_page_records_and_a_killed_leader(
 
     await kill_a_leader(browser, cluster)
     await browser.until("/led by|changed leader/.test(document.querySelector('.events').innerText)")
-    await browser.evaluate("document.querySelector('.how').click()")
-    await browser.until("document.querySelector('.advice li, .advice p')")
+    # Other findings of a failover soon disappear, together with their advice.
+    fenced = "[...document.querySelectorAll('.reasons > li')].find((li) => /broker is fenced/.test(li.innerText))"
+    await browser.until(fenced)
+    await browser.evaluate(f"{fenced}.querySelector('.how').click()")
+    await browser.until(f"{fenced}?.querySelector('.advice li, .advice p')")
     assert browser.page_errors == []
 
 
