@@ -62,14 +62,16 @@ def pytest_ignore_collect(collection_path, config):
     return True if is_ignored else None
 
 
-def _kept_cases(marker, cases):
+def _kept_cases(cases, *texts, first=0):
     """Return the cases that an `extended_except` marker names by a part of their ID, or by their position."""
-    kept = cases[: marker.kwargs.get("first", 0)]
-    for text in marker.args:
+    kept = cases[:first]
+    for text in texts:
         matches = [case for case in cases if text in case.callspec.id]
         if not matches:
             pytest.fail(f"extended_except: no case of {cases[0].originalname} has {text!r} in its ID", pytrace=False)
         kept += matches
+    if not kept:
+        pytest.fail(f"extended_except keeps no case of {cases[0].originalname}; use `extended`", pytrace=False)
     return kept
 
 
@@ -78,7 +80,7 @@ def pytest_pycollect_makeitem():
     """Apply `extended_except` here, where a test has all its cases, whichever ones the command line names."""
     cases = yield
     if cases and isinstance(cases, list) and (marker := cases[0].get_closest_marker("extended_except")):
-        kept = _kept_cases(marker, cases)
+        kept = _kept_cases(cases, *marker.args, **marker.kwargs)
         for case in cases:
             if case not in kept:
                 case.add_marker("extended")

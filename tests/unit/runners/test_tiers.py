@@ -91,10 +91,18 @@ def test_the_cases_that_are_not_excepted_are_extended(tmp_path, arguments, slow,
 
 
 @pytest.mark.slow
-def test_an_exception_that_names_no_case_is_refused(tmp_path):
-    (tmp_path / "test_cases.py").write_text(CASES.format("'two', 'five'"))
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("'two', 'five'", "no case of test_cases has 'five' in its ID"),
+        ("frist=2", "unexpected keyword argument 'frist'"),
+        ("", "keeps no case of test_cases"),
+    ],
+)
+def test_an_exception_that_names_no_case_is_refused(tmp_path, arguments, message):
+    (tmp_path / "test_cases.py").write_text(CASES.format(arguments))
     result = collect(tmp_path, True)
-    assert result.returncode != 0 and "no case of test_cases has 'five' in its ID" in result.stdout
+    assert result.returncode != 0 and message in result.stdout
 
 
 @pytest.mark.parametrize(
