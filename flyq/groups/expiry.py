@@ -118,3 +118,5 @@ def _expired_offsets(group_id: bytes, group: GroupState, before_ms: int) -> Iter
     for (topic_id, number), entry in group.offsets.items():
         if entry.time_ms < before_ms:
             yield group_id, topic_id, number
+    for topic_id, number in group.ends:
+        yield group_id, topic_id, number

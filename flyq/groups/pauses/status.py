@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from flyq.groups.active import REBALANCE_HEARTBEAT_MS
 from flyq.groups.share.lease import TAKEOVER_SECONDS
@@ -29,8 +29,7 @@ def pause_info(image: MetadataImage, group: GroupState, pause: Pause, wall_ms: i
     running = sum(entry.share.running for key, entry in entries if entry.share and is_key_paused(image, (pause,), key))
     may_deliver = group.share and len(group.members) > 0 and abs(wall_ms - pause.since_ms) < QUEUE_NOTICE_MS
     state: PauseState = "pausing" if waiting_for or running or may_deliver else "paused"
-    fields = asdict(replace(pause, ends=()))
-    return PauseInfo(**fields, state=state, waiting_for=tuple(waiting_for), running_jobs=running)
+    return PauseInfo(**asdict(pause), state=state, waiting_for=tuple(waiting_for), running_jobs=running)
 
 
 def pause_infos(image: MetadataImage, group: GroupState, wall_ms: int) -> list[PauseInfo]:

@@ -234,7 +234,7 @@ class StoreStarts(msgspec.Struct, frozen=True, tag="store-starts", forbid_unknow
 
 
 class StoreEnds(msgspec.Struct, frozen=True, tag="store-ends", forbid_unknown_fields=True):
-    """O12: add to `Pause.ends` in the pauses that cover these partitions. Needs feature level 14."""
+    """O12: add to `GroupState.ends`, for the partitions without an offset. Needs feature level 14."""
 
     group: GroupId
     ends: Annotated[list[tuple[TopicId, PartitionNumber, Offset]], Meta(max_length=MAX_COMMIT_ENTRIES)]

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from flyq.metadata.image.group_configs import ASSIGNOR
 from flyq.metadata.image.group_image import (
     DELETED_TOPIC_COST,
+    END_COST,
     NO_GROUP,
     GroupState,
     MemberState,
@@ -162,6 +163,7 @@ class GroupDraft:
         self.share = base.share
         self.pauses = base.pauses
         self.unapplied_pauses = base.unapplied_pauses
+        self._ends: dict[PartitionKey, int | None] = {}
         self._emptied_ms = base.emptied_ms
         self._changed_ms = 1
         """The time of this change, which `after` stores as the `emptied_ms` of an unused group. It is at least 1,
@@ -187,7 +189,7 @@ class GroupDraft:
         return any(changed or key != ASSIGNOR for key in self.configs)
 
     def remove_if_unused(self) -> None:
-        """Remove the group with this command, unless it has members, offsets, pauses or deleted topics."""
+        """Remove the group with this command, unless it has members, offsets, pauses, ends or deleted topics."""
         self._remove_if_unused = True
 
     def set_pauses(self, pauses: tuple[Pause, ...], time_ms: int) -> None:
@@ -295,16 +297,37 @@ class GroupDraft:
             self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))  # 1,000 bytes for a new group
         self._partition.size_delta += extra_bytes
         self._offsets[key] = entry
+        self.delete_end(key)
         self._partition.written.append(WrittenOffset(self.group_id, key[0], key[1], entry, entry.time_ms))
 
     def delete_offset(self, key: PartitionKey, time_ms: int) -> None:
-        """Delete a committed offset, if it exists, and write a tombstone."""
+        """Delete a committed offset, if it exists, and write a tombstone. Also delete the partition's stored end."""
+        self.delete_end(key)
         before = self.entry(key)
         if before is not None:
             self._partition.size_delta -= entry_cost(before)
             self._offsets[key] = None
             self._changed_ms = max(self._changed_ms, time_ms)
             self._partition.written.append(WrittenOffset(self.group_id, *key, None, max(time_ms, before.time_ms)))
+
+    def end(self, key: PartitionKey) -> int | None:
+        """Return the partition's entry in `GroupState.ends`, if any."""
+        return self._ends[key] if key in self._ends else self._base.ends.get(key)
+
+    def lower_end(self, key: PartitionKey, offset: int) -> None:
+        """Store a partition's end, unless a lower one is stored. Raises `GroupFull`."""
+        before = self.end(key)
+        if before is None:
+            self._partition.check_capacity(END_COST)
+            self._partition.size_delta += END_COST
+        if before is None or offset < before:
+            self._ends[key] = offset
+
+    def delete_end(self, key: PartitionKey) -> None:
+        """Delete a partition's stored end, if it has one."""
+        if self.end(key) is not None:
+            self._partition.size_delta -= END_COST
+            self._ends[key] = None
 
     def set_deleted_topic(self, name: str, deleted: tuple[int, int] | None) -> None:
         """Remember the (topic id, time of deletion) of a topic that the group consumed. None forgets it."""
@@ -317,14 +340,14 @@ class GroupDraft:
     def after(self, *, keep_unused: bool) -> GroupState | None:
         """Return the group's new state: `before` itself if nothing changed, or None if the group is removed (O4).
 
-        A group is unused if it has no members, offsets or pauses and remembers no deleted topic. A change that leaves
-        the group unused removes it, unless `keep_unused` is set and `remove_if_unused` was not called.
+        A group is unused if it has no members, offsets, pauses or ends and remembers no deleted topic. A change that
+        leaves the group unused removes it, unless `keep_unused` is set and `remove_if_unused` was not called.
         """
         base = self._base
         if self._remove_if_unused and base.is_unused:
             return None
         unchanged = self.configs is base.configs and self._deleted_topics is base.deleted_topics
-        unchanged = unchanged and self.pauses is base.pauses
+        unchanged = unchanged and self.pauses is base.pauses and not self._ends
         if unchanged and self.classic_index == base.classic_index and not self._members and not self._offsets:
             return self.before
         after = GroupState(
@@ -340,6 +363,7 @@ class GroupDraft:
             self.share,
             self.pauses,
             self.unapplied_pauses if self.classic is not None and self.member_count else 0,
+            base.ends.changed(self._ends) if self._ends else base.ends,
         )
         if not after.is_unused:
             return after

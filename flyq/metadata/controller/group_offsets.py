@@ -304,6 +304,8 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
     group.store_pauses(())
     for name in group.before.deleted_topics:
         group.set_deleted_topic(name, None)
+    for key in group.before.ends:
+        group.delete_end(key)
     keys = group.committed_partitions()
     for key in keys:
         group.delete_offset(key, command.time_ms)
@@ -311,7 +313,7 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
 
 
 def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> Decision:
-    """Delete the listed offsets and unused groups if they are still expired, and drop old tombstones.
+    """Delete the listed offsets, ends and unused groups if they are still expired, and drop old tombstones.
 
     Each offset is checked again, because a commit or a join may have happened since the coordinator listed it. An
     offset's age counts from its commit or from when its group became empty, whichever is later. A group does not
@@ -331,7 +333,9 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
         group, key = draft.group(group_id), (topic_partition[0], topic_partition[1])
         entry = group.entry(key)
         is_in_use = group.member_count or group.pauses
-        if entry is None or is_in_use or max(entry.time_ms, group.emptied_ms) >= command.before_ms:
+        if is_in_use or (entry is None and group.end(key) is None):
+            continue
+        if max(entry.time_ms if entry else 0, group.emptied_ms) >= command.before_ms:
             continue
         group.delete_offset(key, command.time_ms)
         group.remove_if_unused()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -20,9 +20,9 @@ from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import PartitionDraft
 from flyq.metadata.controller.group_membership import groups_of
 from flyq.metadata.controller.operator_actions import check_operator_action
-from flyq.metadata.image.group_image import NO_GROUP, GroupState, OffsetEntry, PartitionKey, pauses_cost
+from flyq.metadata.image.group_image import NO_GROUP, GroupState, OffsetEntry
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.paused_partitions import holders, is_key_paused, stored_ends
+from flyq.metadata.image.paused_partitions import holders, is_key_paused
 from flyq.model.errors import (
     GroupFull,
     GroupHasMembers,
@@ -69,7 +69,6 @@ def pause_group(image: MetadataImage, index: int, command: PauseGroup) -> Decisi
         for_reset=command.for_reset,
         fence_ms=command.fence_ms,
     )
-    pause = _with_ends(image, pause, stored_ends(group.pauses))
     draft.group(command.group).set_pauses((*kept, pause), command.time_ms)
     return draft.record(image), Reply({"index": index, "replaces": len(kept) < len(group.pauses)})
 
@@ -119,7 +118,7 @@ def _resumed(image: MetadataImage, pause: Pause, topics: Scope) -> Pause | None:
             resumed[name] = tuple(done)
     if pause.topics and all(resumed.get(name) == () for name in pause.topics):
         return None
-    return _with_ends(image, replace(pause, resumed=_sorted(resumed)), stored_ends((pause,)))
+    return replace(pause, resumed=_sorted(resumed))
 
 
 def end_pause(image: MetadataImage, index: int, command: EndPause) -> Decision:
@@ -148,21 +147,17 @@ def store_starts(image: MetadataImage, index: int, command: StoreStarts) -> Deci
 
 
 def store_ends(image: MetadataImage, index: int, command: StoreEnds) -> Decision:
-    """Store where paused partitions ended at the group's first subscription. Of the replicas' ends, keep the lowest."""
-    draft, group = _open(image, index, command.group)
-    ends = stored_ends(group.pauses)
-    for topic_id, number, offset in command.ends:
-        ends[topic_id, number] = min(offset, ends.get((topic_id, number), offset))
-    pauses = tuple(_with_ends(image, pause, ends) for pause in group.pauses)
-    if pauses != group.pauses:
-        draft.check_capacity(pauses_cost(pauses) - pauses_cost(group.pauses))
-        draft.group(command.group).store_pauses(pauses)
+    """Store where partitions ended at a subscription during a pause. Of the replicas' ends, keep the lowest.
+
+    The pause may have ended since the replica saw the subscription.
+    """
+    draft, stored = _open(image, index, command.group)
+    group = draft.group(command.group)
+    for topic_id, partition, offset in () if stored.share else command.ends:
+        key = topic_id, partition
+        if group.entry(key) is None and image.partition(PartitionId(*key)) is not None:
+            group.lower_end(key, offset)
     return draft.record(image), Reply()
-
-
-def _with_ends(image: MetadataImage, pause: Pause, ends: Mapping[PartitionKey, int]) -> Pause:
-    """Every pause of a partition holds its end, which therefore lasts until the partition is resumed."""
-    return replace(pause, ends=tuple((*key, ends[key]) for key in sorted(ends) if is_key_paused(image, (pause,), key)))
 
 
 def name_late_members(image: MetadataImage, index: int, command: NameLateMembers) -> Decision:

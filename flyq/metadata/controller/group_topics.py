@@ -18,7 +18,7 @@ from flyq.metadata.commands.commands import (
     ReplaceTopic,
 )
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.image.group_image import GroupState, OffsetEntry, subscription_of
+from flyq.metadata.image.group_image import GroupState, OffsetEntry, PartitionKey, subscription_of
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import Record
 from flyq.model.errors import GroupFull, InvalidRequest
@@ -76,6 +76,8 @@ def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: 
     def change(draft: PartitionDraft, group: GroupDraft) -> None:
         for key in sorted(group.keys_of_topic(topic.topic_id)):
             group.delete_offset(key, time_ms)
+        for key in _ends_in(group.before, topic) if group.before else ():
+            group.delete_end(key)
         # `group.before` is the group's state before this command, which still has the offsets deleted above.
         if (
             image.feature_level >= START_OFFSETS_LEVEL
@@ -84,7 +86,11 @@ def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: 
         ):
             group.set_deleted_topic(topic.name, (topic.topic_id, time_ms))
 
-    return _change_groups(image, index, lambda group: _consumes(group, topic), change)
+    return _change_groups(image, index, lambda group: _consumes(group, topic) or bool(_ends_in(group, topic)), change)
+
+
+def _ends_in(group: GroupState, topic: TopicState) -> list[PartitionKey]:
+    return [key for key in group.ends if key[0] == topic.topic_id]
 
 
 def _consumes(group: GroupState, topic: TopicState) -> bool:

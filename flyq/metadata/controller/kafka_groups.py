@@ -242,6 +242,6 @@ def delete_offsets(image: MetadataImage, index: int, command: DeleteOffsets) -> 
     if group.share:
         raise WrongGroupType(wrong_type_text(command.group, is_share=True))
     for key in command.partitions:
-        if (entry := group.entry(key)) is not None and entry.index <= command.seen:
+        if (entry := group.entry(key)) is None or entry.index <= command.seen:
             group.delete_offset(key, command.time_ms)
     return draft.record(image), Reply()

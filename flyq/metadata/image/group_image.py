@@ -30,6 +30,8 @@ DELETED_TOPIC_COST = 320
 
 It is at most the cost of one committed offset, so deleting a topic never increases the size of the group state.
 """
+END_COST = 150
+"""The estimated memory use, in bytes, of one entry in `GroupState.ends`."""
 
 PartitionKey: TypeAlias = tuple[int, int]
 """(topic id, partition). A plain tuple of integers, because the garbage collector stops tracking those."""
@@ -112,6 +114,7 @@ NO_INSTANCES: PersistentMap[bytes, bytes] = PersistentMap()
 NO_OWNERS: PersistentMap[PartitionKey, bytes] = PersistentMap()
 NO_OFFSETS: PersistentMap[PartitionKey, OffsetEntry] = PersistentMap()
 NO_DELETED_TOPICS: PersistentMap[str, tuple[int, int]] = PersistentMap()
+NO_ENDS: PersistentMap[PartitionKey, int] = PersistentMap()
 NO_CONFIGS: Mapping[str, str] = MappingProxyType({})
 
 
@@ -143,6 +146,8 @@ class GroupState(msgspec.Struct, frozen=True, dict=True):
     """The operators' pauses, oldest first (O12)."""
     unapplied_pauses: int = 0
     """The Raft index at which `pauses` changed, until a classic group has rebalanced for that change. Otherwise 0."""
+    ends: PersistentMap[PartitionKey, int] = NO_ENDS
+    """Where each partition ended when the group first subscribed to it during a pause, until it has an offset (O12)."""
 
     @property
     def has_only_consumers(self) -> bool:
@@ -157,11 +162,11 @@ class GroupState(msgspec.Struct, frozen=True, dict=True):
 
     @property
     def is_unused(self) -> bool:
-        """Whether the group has no members, offsets, deleted topics or pauses.
+        """Whether the group has no members, offsets, deleted topics, pauses or ends.
 
         For such a group, `emptied_ms` is the time of the group's last change.
         """
-        return not (len(self.offsets) or len(self.members) or len(self.deleted_topics) or self.pauses)
+        return not (len(self.offsets) or len(self.members) or len(self.deleted_topics) or self.pauses or len(self.ends))
 
     @cached_property
     def last_active_ms(self) -> int:
@@ -275,12 +280,11 @@ def pauses_cost(pauses: Iterable[Pause]) -> int:
         scopes = (*pause.topics.items(), *pause.resumed.items())
         cost += 500 + len(pause.user) + len(pause.reason) + sum(80 + len(member) for member in pause.late)
         cost += sum(150 + len(topic) + 40 * len(numbers) for topic, numbers in scopes)
-        cost += 150 * len(pause.ends)
     return cost
 
 
 def group_cost(group_id: bytes, group: GroupState) -> int:
-    """Estimate the memory use of a group in bytes, without its members, offsets, deleted topics and pauses."""
+    """Estimate the memory use of a group in bytes, without its members, offsets, deleted topics, pauses and ends."""
     return 800 + 2 * len(group_id) + sum(120 + len(key) + len(value) for key, value in group.configs.items())
 
 
@@ -289,4 +293,5 @@ def total_group_cost(group_id: bytes, group: GroupState) -> int:
     members = sum(member_cost(member) for member in group.members.values())
     offsets = sum(entry_cost(entry) for entry in group.offsets.values())
     deleted_topics = DELETED_TOPIC_COST * len(group.deleted_topics)
-    return group_cost(group_id, group) + members + offsets + deleted_topics + pauses_cost(group.pauses)
+    pauses = pauses_cost(group.pauses) + END_COST * len(group.ends)
+    return group_cost(group_id, group) + members + offsets + deleted_topics + pauses

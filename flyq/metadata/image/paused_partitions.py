@@ -16,11 +16,6 @@ def is_key_paused(image: MetadataImage, pauses: Sequence[Pause], key: PartitionK
     return topic is not None and is_paused(pauses, topic.name, key[1])
 
 
-def stored_ends(pauses: Sequence[Pause]) -> dict[PartitionKey, int]:
-    """Return where each partition ended when the group, while paused, first subscribed to it."""
-    return {(topic_id, number): offset for pause in pauses for topic_id, number, offset in pause.ends}
-
-
 def holders(image: MetadataImage, group: GroupState, pause: Pause) -> list[bytes]:
     """Return the sorted ids of the members that may still consume a partition of the pause.
 

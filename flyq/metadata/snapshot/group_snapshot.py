@@ -28,10 +28,11 @@ classic    = [[[protocol, metadata] ...], assignment]
 
 From feature level 9, a share group has [deleted ...], null and 0, and then a `ShareState` map or null for each entry.
 
-From feature level 14, a group with pauses or `unapplied_pauses` has all these fields, and then [`Pause` map ...] and
-that Raft index.
+From feature level 14, a group with pauses, `unapplied_pauses` or ends has all these fields, and then [`Pause` map ...]
+and that Raft index, followed by [[topic_id, partition, end] ...] if there are any ends.
 
-A group must have a member, an entry, a deleted topic or a pause. From level 6, a nonzero `emptied_ms` is also enough.
+A group must have a member, an entry, a deleted topic, a pause or an end. From level 6, a nonzero `emptied_ms` is also
+enough.
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ import msgspec
 from flyq.metadata.image.group_image import (
     NO_CONFIGS,
     NO_DELETED_TOPICS,
+    NO_ENDS,
     NO_INSTANCES,
     NO_MEMBERS,
     NO_OFFSETS,
@@ -101,6 +103,7 @@ class GroupRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     share: list[ShareState | None] | None = None
     pauses: tuple[Pause, ...] = ()
     unapplied_pauses: int = 0
+    ends: list[tuple[int, int, int]] = []
 
 
 class _TombstoneRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -187,9 +190,10 @@ def _offset_fields(group: GroupState) -> list[EntryRow]:
 def _fields_after_offsets(group: GroupState) -> list[Any]:
     deleted = [(name, *topic) for name, topic in sorted(group.deleted_topics.items())]
     states = [entry.share for _, entry in sorted(group.offsets.items(), key=_by_key)] if group.share else None
-    if group.pauses or group.unapplied_pauses:
+    if group.pauses or group.unapplied_pauses or len(group.ends):
+        ends = [(*key, end) for key, end in sorted(group.ends.items())]
         rest = [group.classic, group.classic_index, states, group.pauses, group.unapplied_pauses]
-        return [deleted, *_to_builtins(rest)]
+        return [deleted, *_to_builtins(rest), *([ends] if ends else [])]
     if group.share:
         return [deleted, None, 0, _to_builtins(states)]
     if group.classic is not None:
@@ -282,7 +286,7 @@ def _group(row: GroupRow) -> GroupState:
         for entry in row.offsets
     }
     deleted = {name: (topic_id, time_ms) for name, topic_id, time_ms in row.deleted_topics}
-    exists = members or offsets or deleted or row.pauses or row.emptied_ms
+    exists = members or offsets or deleted or row.pauses or row.ends or row.emptied_ms
     if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not exists:
         raise CorruptState("the metadata snapshot lists a member or an offset twice, or has an empty group")
     if row.share is not None:
@@ -303,4 +307,5 @@ def _group(row: GroupRow) -> GroupState:
         row.share is not None,
         row.pauses,
         row.unapplied_pauses,
+        PersistentMap(((topic_id, number), end) for topic_id, number, end in row.ends) if row.ends else NO_ENDS,
     )

@@ -45,8 +45,6 @@ class Pause(Struct, frozen=True, omit_defaults=True):
         for_reset: A reset of offsets holds it, and ends it.
         fence_ms: If not 0, the coordinator removes the members that have not released after this long.
         late: The members that hold up a classic group's rebalance, which only the coordinator knows.
-        ends: The topic id, partition and end offset at the subscription, for each paused partition that the group
-            first subscribed to while paused. Responses omit it.
     """
 
     index: int
@@ -59,7 +57,6 @@ class Pause(Struct, frozen=True, omit_defaults=True):
     for_reset: bool = False
     fence_ms: int = 0
     late: tuple[bytes, ...] = ()
-    ends: tuple[tuple[int, int, int], ...] = ()
 
     def covers(self, topic: str, partition: int) -> bool:
         """Return whether this pause applies to a partition."""

@@ -60,9 +60,10 @@ async def next_record(consumer):
 
 
 async def outcome(polling):
-    """Pytest cannot print the message for a partition's end, so return only its error and offset."""
+    """Pytest cannot print the message for a partition's end, so return only its error code and offset."""
     record = await polling
-    return record.error(), record.offset()
+    error = record.error()
+    return None if error is None else error.code(), record.offset()
 
 
 @pytest.mark.slow
@@ -132,6 +133,78 @@ async def test_the_end_at_a_subscription_during_a_pause_survives_a_crash_of_ever
             await cluster.in_sync()
             await client.admin.resume_group("g")
             assert await polling == (None, 3)
+
+
+async def subscribe_and_stop(client, settings, *, records):
+    """Write records while a consumer of the paused group waits for the topic, and then stop that consumer."""
+    async with consuming(settings) as consumer:
+
+        async def is_subscribed():
+            assert await asyncio.to_thread(consumer.poll, 0.05) is None
+            return any("t" in member.topics for member in (await client.admin.describe_groups(["g"]))[b"g"].members)
+
+        await until(is_subscribed, "a member subscribes", seconds=TIMEOUT)
+        await send(client, records)
+
+
+@pytest.fixture
+def frequent_pruning(monkeypatch):
+    """Make the broker forget at once what it does not need in memory."""
+    monkeypatch.setattr("flyq.broker.monitoring.history.TREND_MS", 2)
+
+
+async def first_outcome(settings):
+    async with consuming(settings, **{"enable.partition.eof": True}) as consumer:
+        return await outcome(next_record(consumer))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+@pytest.mark.parametrize(("reset", "first"), [("latest", 3), ("earliest", 0)])
+@pytest.mark.usefixtures("frequent_pruning")
+async def test_a_consumer_that_is_stopped_at_the_resume_skips_nothing(client, protocol, reset, first):
+    client, settings = client
+    await pause_stopped_group(client)
+    await use_protocol(client, settings, protocol)
+    await subscribe_and_stop(client, settings, records=2)
+    await client.admin.resume_group("g")
+    assert await first_outcome(settings | {"auto.offset.reset": reset}) == (None, first)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("brokers", [1, 3])
+async def test_the_end_at_a_subscription_survives_a_crash_after_the_resume(tmp_path, brokers):
+    async with KafkaCluster(tmp_path, brokers) as cluster, flyq.connect(cluster.bootstrap) as client:
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        await send(client, 3)
+        await pause_stopped_group(client)
+        settings = {"bootstrap.servers": cluster.kafka_bootstrap, "group.id": "g"}
+        await subscribe_and_stop(client, settings, records=2)
+        await client.admin.resume_group("g")
+        for node in cluster.nodes.values():
+            await node.kill()
+        await cluster.start()
+        assert await first_outcome(settings) == (None, 3)
+
+
+@pytest.mark.slow
+async def test_an_earlier_run_without_a_commit_does_not_hide_a_subscription_during_a_pause(client):
+    client, settings = client
+    assert await first_outcome(settings) == (confluent_kafka.KafkaError._PARTITION_EOF, 3)
+    await send(client, 1)
+    await client.admin.pause_group("g", reason="a test")
+    await subscribe_and_stop(client, settings, records=2)
+    await client.admin.resume_group("g")
+    assert await first_outcome(settings) == (None, 4)
+
+
+@pytest.mark.slow
+async def test_deleting_a_group_forgets_the_end_at_its_subscription(client):
+    client, settings = client
+    await pause_stopped_group(client)
+    await subscribe_and_stop(client, settings, records=2)
+    await client.admin.delete_groups(["g"])
+    assert await first_outcome(settings) == (confluent_kafka.KafkaError._PARTITION_EOF, 5)
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ assignment: later records are unread under either policy. The leader also sees w
 up. Only a pause stores these offsets.
 
 A pause also delays the first assignment of a partition to which the group newly subscribes. Its end is then noted at
-the subscription and stored with the pause. The owner that looks up the end after the resume gets that offset (O12).
+the subscription, and stored in the group until that has an offset. The owner that looks up the end gets it (O12).
 """
 
 from __future__ import annotations
@@ -15,11 +15,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from flyq.broker.services.context import LogContext
-from flyq.groups.assigned import assigned_to
+from flyq.groups.assigned import assigned_to, owners_of
 from flyq.host.concurrency.pacing import Paced
 from flyq.metadata.image.group_image import NO_GROUP, GroupState, MemberState, PartitionKey, subscription_of
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.paused_partitions import is_key_paused, stored_ends
 from flyq.metadata.image.records import GroupsChanged, Record
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
@@ -36,7 +35,8 @@ SECOND_LOOKUP_MS = 2_000
 class AssumedStart:
     """What is known about one group's start in one partition.
 
-    `client` is the owner's client ID and host. `is_delayed` is set if a pause has delayed the first assignment.
+    `client` is the owner's client ID and host. `is_delayed` is set if a pause has delayed the first assignment,
+    and `is_stored` while the group's state has the end at the subscription.
     """
 
     assigned_end: int
@@ -46,6 +46,7 @@ class AssumedStart:
     target: int | None = None
     looked_up: int | None = None
     is_delayed: bool = False
+    is_stored: bool = False
 
     @property
     def offset(self) -> int:
@@ -61,9 +62,11 @@ class AssumedStart:
             self.member, self.client = member.member_id, _client(member.client_id, member.host)
             self.until_ms, self.target = now_ms + LOOKUP_WAIT_MS, None
 
-    def expects(self, peer: Peer, now_ms: int) -> bool:
+    def expects(self, peer: Peer, group: GroupState, now_ms: int) -> bool:
         """Whether a lookup by this client can be the one that sets the owner's position."""
-        return now_ms <= self.until_ms and _client(peer.client_id, peer.remote) == self.client
+        # A stored end waits for as long as its owner does, because the partition can be offline for any time.
+        is_awaited = self.is_stored and self.target is None and self.member in group.members
+        return (is_awaited or now_ms <= self.until_ms) and _client(peer.client_id, peer.remote) == self.client
 
     def limit(self, target: int, offset: int) -> int:
         """Return the result of the owner's lookup, which must not skip the records that arrived during a pause."""
@@ -80,7 +83,7 @@ class AssumedStart:
 class AssumedStarts:
     """The `AssumedStart` of each group in this broker's replicas.
 
-    `on_pause` is called when a group gets a pause, and `on_delay` with the ends that its pauses have yet to store.
+    `on_pause` is called when a group gets a pause, and `on_delay` with the ends that it has yet to store.
     """
 
     def __init__(self, context: LogContext) -> None:
@@ -88,9 +91,10 @@ class AssumedStarts:
         self.on_pause: Callable[[MetadataImage, bytes, GroupState], None] = lambda image, group_id, group: None
         self.on_delay: Callable[[bytes, list[tuple[int, int, int]]], None] = lambda group_id, ends: None
         self._starts: dict[PartitionKey, dict[bytes, AssumedStart]] = {}
+        self._load_ends(context.image())
 
     def get(self, group_id: bytes, key: PartitionKey) -> AssumedStart | None:
-        """Return the start, which is noted now if it is new. Return None without a local in-sync replica."""
+        """Return the start, which is noted now if it is new. A new one needs a local in-sync replica."""
         start = self._starts.get(key, {}).get(group_id)
         if start is None:
             state = self._context.image().partition(PartitionId(*key))
@@ -105,55 +109,87 @@ class AssumedStarts:
         return {group_id: start.offset for group_id, start in self._starts.get(key, {}).items()}
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
-        """Note the new assignments of a metadata change."""
+        """Note the new assignments and stored ends of a metadata change. `records` is None after a snapshot."""
+        if records is None:
+            self._load_ends(after)
         for record in records or ():
             if isinstance(record, GroupsChanged):
                 for group_id, group in record.groups:
-                    if group is not None:
-                        old = before.groups.partitions[record.partition].groups.get(group_id) if before.groups else None
-                        self._group_changed(after, group_id, old or NO_GROUP, group)
-                        if group.pauses and group.pauses[-1].index > before.index:
-                            self.on_pause(after, group_id, group)
+                    old = before.groups.partitions[record.partition].groups.get(group_id) if before.groups else None
+                    self._group_changed(after, group_id, old or NO_GROUP, group or NO_GROUP)
+                    if group is not None and group.pauses and group.pauses[-1].index > before.index:
+                        self.on_pause(after, group_id, group)
+
+    def _load_ends(self, image: MetadataImage) -> None:
+        """Take the stored ends from an image whose changes this broker has not seen."""
+        for key, starts in self._starts.items():
+            for group_id in [group_id for group_id, start in starts.items() if start.is_stored]:
+                if key not in _group_of(image, group_id).ends:
+                    del starts[group_id]
+        for partition in image.groups.partitions if image.groups else ():
+            for group_id, group in partition.groups.items():
+                if len(group.ends):
+                    self._follow_ends(image, group_id, group, group.ends)
+
+    def _follow_ends(
+        self, image: MetadataImage, group_id: bytes, group: GroupState, keys: Iterable[PartitionKey]
+    ) -> None:
+        """Apply the stored ends of these partitions. Every broker does so, because any can become the leader."""
+        owners, now_ms = owners_of(image, group), self._context.wall_ms()
+        for key in keys:
+            if (end := group.ends.get(key)) is None:
+                self._starts.get(key, {}).pop(group_id, None)
+                continue
+            start = self._starts.setdefault(key, {}).setdefault(group_id, AssumedStart(end))
+            start.assigned_end, start.is_delayed, start.is_stored = end, True, True
+            if key in owners:
+                start.assign(owners[key], now_ms)
 
     def _group_changed(self, image: MetadataImage, group_id: bytes, old: GroupState, group: GroupState) -> None:
-        if group.share:
+        if group.ends is not old.ends:
+            self._follow_ends(image, group_id, group, group.ends.changed_keys(old.ends))
+        if group.share or group is NO_GROUP:
             return
         delayed: dict[PartitionKey, int] = {}
-        if old.pauses and old.pauses is not group.pauses:
+        member_ids = set() if group.members is old.members else group.members.changed_keys(old.members)
+        if old.pauses:
             # A subscribed topic may have been created, or this broker restarted, since the member joined.
-            delayed |= self._delay(image, group_id, old, old.members.values())
-        if group.members is not old.members:
-            member_ids = group.members.changed_keys(old.members)
-            if group.pauses:
-                delayed |= self._delay(image, group_id, group, filter(None, map(group.members.get, member_ids)))
+            waited = member_ids if old.pauses is group.pauses else old.members
+            delayed |= self._delay(image, group_id, old, waited)
+        if group.pauses:
+            delayed |= self._delay(image, group_id, group, member_ids)
+        if member_ids:
             self._assign(image, group_id, group, member_ids)
-        if ends := [(*key, end) for key, end in delayed.items() if is_key_paused(image, group.pauses, key)]:
-            self.on_delay(group_id, ends)
+        if delayed:
+            self.on_delay(group_id, [(*key, end) for key, end in delayed.items()])
 
     def _delay(
-        self, image: MetadataImage, group_id: bytes, group: GroupState, members: Iterable[MemberState]
+        self, image: MetadataImage, group_id: bytes, group: GroupState, member_ids: Iterable[bytes]
     ) -> dict[PartitionKey, int]:
         """Note the starts in the paused partitions that these members subscribe to, but have never been assigned.
 
-        Returns the newly noted ends that the pauses lack.
+        Returns the newly noted ends.
         """
-        stored, lacking = stored_ends(group.pauses), {}
-        names = {name for member in members for name in subscription_of(member)}
+        noted = {}
+        names = {name for member_id in member_ids for name in subscription_of(group.members.get(member_id))}
         for topic in filter(None, map(image.topic, names)):
             for number in range(len(topic.partitions)):
                 key = topic.topic_id, number
-                if key in group.offsets or (key not in stored and group_id in self._starts.get(key, ())):
-                    continue
                 began = [pause.since_ms for pause in group.pauses if pause.covers(topic.name, number)]
-                if began and (start := self.get(group_id, key)) is not None:
+                if not began or key in group.offsets or self._has_start(group_id, group, key):
+                    continue
+                self._starts.get(key, {}).pop(group_id, None)
+                if (start := self.get(group_id, key)) is not None:
                     start.is_delayed = True
                     if topic.created_ms >= min(began):
                         start.assigned_end = 0
-                    if key in stored:
-                        start.assigned_end = min(start.assigned_end, stored[key])
-                    else:
-                        lacking[key] = start.assigned_end
-        return lacking
+                    noted[key] = start.assigned_end
+        return noted
+
+    def _has_start(self, group_id: bytes, group: GroupState, key: PartitionKey) -> bool:
+        """The start of a member that has left without a commit does not apply to its successor."""
+        start = self._starts.get(key, {}).get(group_id)
+        return start is not None and (start.is_delayed or not start.member or start.member in group.members)
 
     def _assign(self, image: MetadataImage, group_id: bytes, group: GroupState, member_ids: set[bytes]) -> None:
         now_ms = self._context.wall_ms()
@@ -164,8 +200,9 @@ class AssumedStarts:
 
     def offset_listed(self, partition: PartitionId, peer: Peer, target: int, offset: int) -> int:
         """Note that a client has looked up the start or the end of a log, and return the offset to respond with."""
-        now_ms = self._context.wall_ms()
-        starts = [start for start in self._starts.get(partition, {}).values() if start.expects(peer, now_ms)]
+        image, now_ms = self._context.image(), self._context.wall_ms()
+        noted = self._starts.get(partition, {}).items()
+        starts = [start for group_id, start in noted if start.expects(peer, _group_of(image, group_id), now_ms)]
         if (limited := min((start.limit(target, offset) for start in starts), default=offset)) < offset:
             offset = max(limited, self._context.partitions.local(partition).log_start_offset)
         for start in starts:
@@ -173,15 +210,25 @@ class AssumedStarts:
         return offset
 
     async def prune(self) -> None:
-        """Forget the starts of deleted topics, and of groups that have committed or have no members."""
+        """Forget the starts that no group needs, and report the unstored ends again, because a proposal can be lost."""
+        unstored: dict[bytes, list[tuple[int, int, int]]] = {}
         async for key in Paced(list(self._starts)):
             image, starts = self._context.image(), self._starts[key]
-            for group_id in list(starts):
-                group = image.groups.group(group_id) if image.groups else None
-                if group is None or not len(group.members) or key in group.offsets:
+            for group_id, start in list(starts.items()):
+                group = _group_of(image, group_id)
+                is_needed = group is not NO_GROUP and not group.share and (len(group.members) or start.is_delayed)
+                if not is_needed or key in group.offsets or image.topic_by_id(key[0]) is None:
                     del starts[group_id]
-            if not starts or image.topic_by_id(key[0]) is None:
+                elif start.is_delayed and not start.is_stored:
+                    unstored.setdefault(group_id, []).append((*key, start.assigned_end))
+            if not starts:
                 del self._starts[key]
+        for group_id, ends in unstored.items():
+            self.on_delay(group_id, ends)
+
+
+def _group_of(image: MetadataImage, group_id: bytes) -> GroupState:
+    return (image.groups.group(group_id) if image.groups else None) or NO_GROUP
 
 
 def _client(client_id: str, address: str) -> tuple[str, str]:

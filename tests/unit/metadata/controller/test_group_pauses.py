@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from flyq.groups.classic.coordinator import ClassicCoordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import Moment
-from flyq.groups.pauses.status import pause_infos
 from flyq.metadata.commands.commands import AddPartitions, CreateTopic, DeleteTopic, SetFeatureLevel
 from flyq.metadata.commands.group_commands import (
     CommitKafkaOffsets,
@@ -33,7 +32,7 @@ from flyq.metadata.commands.group_commands import (
 from flyq.metadata.controller.kafka_groups import check_transaction_after_reset
 from flyq.metadata.image.consumer_protocol import decode_assignment, encode_assignment, without_partitions
 from flyq.metadata.image.group_image import total_group_cost
-from flyq.metadata.image.paused_partitions import holders, stored_ends
+from flyq.metadata.image.paused_partitions import holders
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import (
     OK_CODE,
@@ -304,24 +303,27 @@ def test_a_paused_subscriber_that_has_never_committed_starts_at_zero_in_new_part
     assert {key[1]: entry.offset for key, entry in cluster.group().offsets.items()} == ({4: 0} if paused else {})
 
 
-def test_a_partition_keeps_its_lowest_reported_end_for_exactly_as_long_as_it_is_paused():
+def test_a_partition_keeps_its_lowest_reported_end_until_its_offset_is_set_or_deleted():
     random, cluster, expected = Random(SEED), Upgraded(), {}
-    numbers = range(len(cluster.image.topic("t").partitions))
+    numbers = range(1, len(cluster.image.topic("t").partitions))
     for _ in range(300):
-        scope = random.choice([{}, {"t": ()}, {"t": (random.choice(numbers),)}])
-        action = random.choice(["pause", "resume", "report", "report"])
+        key = TOPIC, random.choice(numbers)
+        scope = random.choice([{}, {"t": ()}, {"t": (key[1],)}])
+        action = random.choice(["pause", "resume", "report", "report", "report", "reset", "delete"])
         if action == "pause":
             cluster.pause(scope)
         elif action == "resume":
             cluster.ok(ResumeGroup(G, 10, scope))
+        elif action == "report":
+            cluster.ok(StoreEnds(G, [(*key, end := random.randrange(100))]))
+            if key not in cluster.group().offsets:
+                expected[key] = min(end, expected.get(key, end))
         else:
-            key, end = (TOPIC, random.choice(numbers)), random.randrange(100)
-            cluster.ok(StoreEnds(G, [(*key, end)]))
-            expected[key] = min(end, expected.get(key, end))
-        pauses = cluster.groups.group(G).pauses
-        expected = {key: end for key, end in expected.items() if is_paused(pauses, "t", key[1])}
-        assert stored_ends(pauses) == expected
-        assert decode_image(encode_image(cluster.image)).groups.group(G).pauses == pauses
+            reset = ResetOffsets(cluster.le, G, [OffsetReset(*key, random.choice([None, 7]))], 10)
+            cluster.ok(reset if action == "reset" else DeleteOffsets(G, [key], cluster.index, 10))
+            expected.pop(key, None)
+        assert dict(cluster.group().ends.items()) == expected
+        assert decode_image(encode_image(cluster.image)) == cluster.image
 
 
 def test_stored_ends_count_towards_the_limit_on_group_state(cluster, monkeypatch):
@@ -330,9 +332,23 @@ def test_stored_ends_count_towards_the_limit_on_group_state(cluster, monkeypatch
     assert "has reached the limit" in cluster.refused(StoreEnds(G, [(TOPIC, 1, 3)]), GroupFull)
 
 
-def test_responses_omit_the_stored_ends(cluster):
+@pytest.mark.parametrize("removal", ["topic", "group", "expiry"])
+def test_an_end_is_removed_as_an_offset_would_be(cluster, removal):
     cluster.pause()
-    cluster.ok(StoreEnds(G, [(TOPIC, 1, 3)]))
+    cluster.ok(StoreEnds(G, [(TOPIC, 1, 3), (TOPIC, 99, 3)]))
+    cluster.ok(ResetOffsets(cluster.le, G, [OffsetReset(TOPIC, 0, None)], 10))
+    cluster.ok(ResumeGroup(G, 10))
+
+    def expire(now_ms):
+        for command in list(expired(cluster.groups.partition_of(G), now_ms, retention_ms=7 * DAY)):
+            cluster.ok(command)
+
+    expire(6 * DAY)
+    assert dict(cluster.group().ends.items()) == {(TOPIC, 1): 3}
+    if removal == "expiry":
+        expire(8 * DAY)
+    else:
+        cluster.ok(DeleteTopic(TOPIC) if removal == "topic" else DeleteGroup(cluster.le, G, 20))
     group = cluster.groups.group(G)
-    assert stored_ends(group.pauses) == {(TOPIC, 1): 3}
-    assert [info.ends for info in pause_infos(cluster.image, group, 20)] == [()]
+    assert group is None or (removal == "topic" and group.is_unused)
+    assert cluster.groups.size == (total_group_cost(G, group) if group else 0)
