@@ -100,8 +100,11 @@ def _commit(
     code = check_commit(image, draft, group, commit, requested)
     if code != OK_CODE:
         return code, current_index
+    offset = requested.offset
+    if current is None and commit.member == START_MEMBER:  # the client looked up the end before it had the partition
+        offset = min(offset, group.ends.get(key, offset))
     entry = OffsetEntry(
-        requested.offset,
+        offset,
         requested.leader_epoch,
         requested.metadata,
         commit.time_ms,

@@ -199,6 +199,51 @@ async def test_an_earlier_run_without_a_commit_does_not_hide_a_subscription_duri
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+async def test_a_member_that_returns_to_a_topic_during_a_pause_skips_nothing(client, protocol):
+    client, settings = client
+    await client.admin.create_topics({"other": {"num_partitions": 1}})
+    await client.admin.reset_group_offsets("g", {flyq.TopicPartition("other", 0): 0})
+    await use_protocol(client, settings, protocol)
+    async with consuming(settings, **{"enable.partition.eof": True}) as consumer:
+        assert await outcome(next_record(consumer)) == (confluent_kafka.KafkaError._PARTITION_EOF, 3)
+        consumer.subscribe(["other"])
+        assert await outcome(next_record(consumer)) == (confluent_kafka.KafkaError._PARTITION_EOF, 0)
+        await client.admin.pause_group("g", ["t"], reason="a test", wait_ms=0)
+        consumer.subscribe(["t"])
+        polling = asyncio.create_task(outcome(next_record(consumer)))
+        await until_subscribed(client, "t")
+        await send(client, 2)
+        await client.admin.resume_group("g")
+        assert await polling == (None, 3)
+
+
+@pytest.mark.slow
+async def test_a_second_pause_before_the_first_commit_keeps_the_end(client):
+    client, settings = client
+    await pause_stopped_group(client)
+    await subscribe_and_stop(client, settings, records=2)
+    await client.admin.resume_group("g")
+    async with consuming(settings, **{"enable.auto.commit": False}) as consumer:
+        assert [await outcome(next_record(consumer)) for _ in range(2)] == [(None, 3), (None, 4)]
+        polling = asyncio.create_task(outcome(next_record(consumer)))
+        assert (await client.admin.pause_group("g", reason="a test")).state == "paused"
+        await client.admin.resume_group("g")
+        assert await polling == (None, 3)
+
+
+@pytest.mark.slow
+async def test_flyqs_consumer_starts_at_the_end_that_another_member_has_stored(client):
+    client, settings = client
+    await pause_stopped_group(client)
+    await subscribe_and_stop(client, settings, records=2)
+    await client.admin.resume_group("g")
+    async with client.consumer("t", group_id="g", auto_offset_reset="latest") as reader:
+        await send(client, 1)
+        assert (await asyncio.wait_for(reader.getone(), TIMEOUT)).offset == 3
+
+
+@pytest.mark.slow
 async def test_deleting_a_group_forgets_the_end_at_its_subscription(client):
     client, settings = client
     await pause_stopped_group(client)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache, partial
 
 from flyq.broker.services.context import LogContext
 from flyq.groups.assigned import assigned_to, owners_of
@@ -57,8 +58,9 @@ class AssumedStart:
         """Whether the group needs no record before `offset`."""
         return self.looked_up is not None or self.assigned_end <= log_start
 
-    def assign(self, member: MemberState, now_ms: int) -> None:
-        if member.member_id != self.member:
+    def assign(self, member: MemberState, now_ms: int, *, is_new: bool) -> None:
+        """`is_new` is set if the member may have released the partition since, and so may look up its start again."""
+        if member.member_id != self.member or (is_new and self.is_stored):
             self.member, self.client = member.member_id, _client(member.client_id, member.host)
             self.until_ms, self.target = now_ms + LOOKUP_WAIT_MS, None
 
@@ -143,7 +145,7 @@ class AssumedStarts:
             start = self._starts.setdefault(key, {}).setdefault(group_id, AssumedStart(end))
             start.assigned_end, start.is_delayed, start.is_stored = end, True, True
             if key in owners:
-                start.assign(owners[key], now_ms)
+                start.assign(owners[key], now_ms, is_new=False)
 
     def _group_changed(self, image: MetadataImage, group_id: bytes, old: GroupState, group: GroupState) -> None:
         if group.ends is not old.ends:
@@ -158,27 +160,32 @@ class AssumedStarts:
             delayed |= self._delay(image, group_id, old, waited)
         if group.pauses:
             delayed |= self._delay(image, group_id, group, member_ids)
+        if group.classic != old.classic and len(group.ends):
+            member_ids = set(group.members)  # an eager rebalance takes even the partitions that it then gives back
         if member_ids:
-            self._assign(image, group_id, group, member_ids)
+            self._assign(image, group_id, old, group, member_ids)
         if delayed:
             self.on_delay(group_id, [(*key, end) for key, end in delayed.items()])
 
     def _delay(
         self, image: MetadataImage, group_id: bytes, group: GroupState, member_ids: Iterable[bytes]
     ) -> dict[PartitionKey, int]:
-        """Note the starts in the paused partitions that these members subscribe to, but have never been assigned.
+        """Note the starts in the paused partitions that these members subscribe to, but that no member has.
 
         Returns the newly noted ends.
         """
         noted = {}
+        owners = cache(partial(owners_of, image, group))
         names = {name for member_id in member_ids for name in subscription_of(group.members.get(member_id))}
         for topic in filter(None, map(image.topic, names)):
             for number in range(len(topic.partitions)):
                 key = topic.topic_id, number
                 began = [pause.since_ms for pause in group.pauses if pause.covers(topic.name, number)]
-                if not began or key in group.offsets or self._has_start(group_id, group, key):
+                earlier = self._starts.get(key, {}).get(group_id)
+                if not began or key in group.offsets or (earlier and earlier.is_delayed) or key in owners():
                     continue
-                self._starts.get(key, {}).pop(group_id, None)
+                if earlier is not None:  # it is from an assignment that ended without a commit
+                    del self._starts[key][group_id]
                 if (start := self.get(group_id, key)) is not None:
                     start.is_delayed = True
                     if topic.created_ms >= min(began):
@@ -186,17 +193,16 @@ class AssumedStarts:
                     noted[key] = start.assigned_end
         return noted
 
-    def _has_start(self, group_id: bytes, group: GroupState, key: PartitionKey) -> bool:
-        """The start of a member that has left without a commit does not apply to its successor."""
-        start = self._starts.get(key, {}).get(group_id)
-        return start is not None and (start.is_delayed or not start.member or start.member in group.members)
-
-    def _assign(self, image: MetadataImage, group_id: bytes, group: GroupState, member_ids: set[bytes]) -> None:
+    def _assign(
+        self, image: MetadataImage, group_id: bytes, old: GroupState, group: GroupState, member_ids: set[bytes]
+    ) -> None:
         now_ms = self._context.wall_ms()
         for member in filter(None, map(group.members.get, member_ids)):
+            before = old.members.get(member.member_id)
+            kept = assigned_to(image, old.classic, before) if before and old.classic == group.classic else ()
             for key in assigned_to(image, group.classic, member):
                 if key not in group.offsets and (start := self.get(group_id, key)) is not None:
-                    start.assign(member, now_ms)
+                    start.assign(member, now_ms, is_new=key not in kept)
 
     def offset_listed(self, partition: PartitionId, peer: Peer, target: int, offset: int) -> int:
         """Note that a client has looked up the start or the end of a log, and return the offset to respond with."""

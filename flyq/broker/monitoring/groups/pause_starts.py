@@ -43,9 +43,14 @@ class PauseStarts:
     def _certain_starts(
         self, image: MetadataImage, group_id: bytes, group: GroupState
     ) -> Iterator[tuple[int, int, int]]:
-        """Include the partitions that are not paused, because an eager rebalance takes those away too."""
+        """Include the partitions that are not paused, because an eager rebalance takes those away too.
+
+        A partition with a stored end needs no start, and a lookup there may not have been the owner's first.
+        """
         for key in owners_of(image, group):
-            if key not in group.offsets and (start := self._starts.get(group_id, key)) is not None:
+            if key in group.offsets or key in group.ends:
+                continue
+            if (start := self._starts.get(group_id, key)) is not None:
                 with suppress(FlyqError):  # this broker is not the leader
                     if start.is_certain(self._context.partitions.get(PartitionId(*key)).log_start_offset):
                         yield *key, start.offset

@@ -87,7 +87,8 @@ class PauseHandlers:
         """
         group = _group(image, group_id)
         pauses = [pause for pause in group.pauses if pause.index == index]
-        keys = sorted(key for key in owners_of(image, group) if is_key_paused(image, pauses, key))
+        owned = (key for key in owners_of(image, group) if key not in group.ends)
+        keys = sorted(key for key in owned if is_key_paused(image, pauses, key))
 
         def missing() -> list[TopicPartition]:
             return without_offset(self._context.image(), group_id, keys)

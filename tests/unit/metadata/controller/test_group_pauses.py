@@ -352,3 +352,9 @@ def test_an_end_is_removed_as_an_offset_would_be(cluster, removal):
     group = cluster.groups.group(G)
     assert group is None or (removal == "topic" and group.is_unused)
     assert cluster.groups.size == (total_group_cost(G, group) if group else 0)
+
+
+def test_a_group_that_becomes_a_queue_has_no_ends(cluster):
+    cluster.ok(StoreEnds(G, [(TOPIC, 1, 3)]))
+    cluster.ok(ResetOffsets(cluster.le, G, [OffsetReset(TOPIC, 0, 5)], 10, share=[None]))
+    assert cluster.group().share and not cluster.group().ends

@@ -7,12 +7,15 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.broker.monitoring.groups.assumed_starts import LOOKUP_WAIT_MS, SECOND_LOOKUP_MS, AssumedStarts
-from flyq.metadata.image.group_image import GroupsImage, GroupState, MemberState, OffsetsPartition
+from flyq.broker.monitoring.groups.pause_starts import PauseStarts
+from flyq.metadata.image.consumer_protocol import encode_assignment
+from flyq.metadata.image.group_image import ClassicMember, GroupsImage, GroupState, MemberState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.records import GroupsChanged
 from flyq.model.ids import PartitionId
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST
+from flyq.model.messages.group import Generation
 from flyq.model.messages.pause import Pause
 from flyq.model.request import Peer
 from tests.support.metadata.groups import TOPIC, Cluster, G
@@ -21,6 +24,8 @@ from tests.support.seed import SEED
 KEY = PartitionId(TOPIC, 0)
 STORED_END, LOG_END = 3, 5
 WITH_END = GroupState(ends=PersistentMap([(KEY, STORED_END)]))
+PAUSED = GroupState(pauses=(Pause(0, 10**15, "", "", {"t": (0,)}),))
+SUBSCRIBED = replace(PAUSED, members=PersistentMap([(b"a", MemberState(b"a", 1, {}, ("t",), 1, 1))]))
 
 
 class Broker:
@@ -32,11 +37,12 @@ class Broker:
         self.restart()
 
     def restart(self):
-        partitions = SimpleNamespace(local=lambda partition: SimpleNamespace(log_start_offset=0, log_end_offset=3))
-        context = SimpleNamespace(
+        log = SimpleNamespace(log_start_offset=0, log_end_offset=STORED_END)
+        partitions = SimpleNamespace(local=lambda partition: log, get=lambda partition: log)
+        self.context = SimpleNamespace(
             broker_id=self.broker_id, partitions=partitions, image=lambda: self.image, wall_ms=lambda: self.now_ms
         )
-        self.starts = AssumedStarts(context)
+        self.starts = AssumedStarts(self.context)
 
     def apply(self, group, *, as_snapshot=False):
         before, groups = self.image, PersistentMap([(G, group)] if group else [])
@@ -99,14 +105,48 @@ def test_a_lookup_long_after_the_owner_has_left_gets_the_logs_end():
 async def test_an_end_is_proposed_again_until_it_is_stored():
     broker, proposed = Broker(in_sync=True), []
     broker.starts.on_delay = lambda group_id, ends: proposed.append((group_id, ends))
-    paused = GroupState(pauses=(Pause(0, 10**15, "", "", {"t": (0,)}),))
-    subscriber = MemberState(b"a", 1, {}, ("t",), 1, 1)
-    broker.apply(replace(paused, members=PersistentMap([(b"a", subscriber)])))
-    broker.apply(paused)
+    broker.apply(SUBSCRIBED)
+    broker.apply(PAUSED)
     await broker.starts.prune()
     broker.apply(WITH_END)
     await broker.starts.prune()
     assert proposed == [(G, [(*KEY, STORED_END)])] * 2
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_member_that_gets_the_partition_again_gets_the_end_again(protocol):
+    broker, group = Broker(), owned_by(b"a")
+    if protocol == "classic":
+        member = replace(group.members[b"a"], classic=ClassicMember((), encode_assignment({"t": [0]})))
+        generation = Generation(1, "stable", b"consumer", b"range", b"a")
+        group = replace(group, members=PersistentMap([(b"a", member)]), classic=generation)
+        rebalance = [replace(group, classic=replace(generation, number=2))]
+    else:
+        rebalance = [replace(group, members=PersistentMap([(b"a", replace(group.members[b"a"], assigned={}))])), group]
+    broker.apply(group)
+    assert broker.look_up() == STORED_END
+    broker.now_ms += SECOND_LOOKUP_MS + 1
+    for state in rebalance:
+        broker.apply(state)
+    assert broker.look_up() == STORED_END
+
+
+def test_a_start_from_before_the_pause_does_not_hide_a_subscription():
+    broker, proposed = Broker(in_sync=True), []
+    broker.starts.on_delay = lambda group_id, ends: proposed.append((group_id, ends))
+    broker.starts.get(G, KEY).assigned_end = 1
+    broker.apply(SUBSCRIBED)
+    assert proposed == [(G, [(*KEY, STORED_END)])]
+
+
+def test_a_pause_does_not_take_a_lookup_of_the_end_for_the_position_of_an_owner_with_a_stored_end():
+    broker, proposed = Broker(), []
+    broker.apply(group := owned_by(b"a"))
+    broker.look_up(AT_EARLIEST)
+    broker.restart()
+    broker.look_up()  # as for a lag metric
+    PauseStarts(broker.context, broker.starts, proposed.append).store(broker.image, G, group)
+    assert proposed == []
 
 
 def test_an_owner_that_starts_at_the_beginning_sees_the_logs_end():
