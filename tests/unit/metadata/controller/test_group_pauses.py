@@ -10,7 +10,10 @@ from flyq.groups.expiry import expired
 from flyq.groups.members import Moment
 from flyq.metadata.commands.commands import AddPartitions, CreateTopic, DeleteTopic, SetFeatureLevel
 from flyq.metadata.commands.group_commands import (
+    Commit,
     CommitKafkaOffsets,
+    CommitOffsets,
+    CommittedOffset,
     DeleteGroup,
     DeleteOffsets,
     EndPause,
@@ -48,6 +51,7 @@ from flyq.model.errors import (
     WrongGroupType,
 )
 from flyq.model.feature_levels import OPERATOR_ACTIONS_LEVEL
+from flyq.model.ids import START_MEMBER
 from flyq.model.limits import MAX_GROUP_PAUSES
 from flyq.model.messages.group import Generation
 from flyq.model.messages.pause import is_paused
@@ -358,3 +362,11 @@ def test_a_group_that_becomes_a_queue_has_no_ends(cluster):
     cluster.ok(StoreEnds(G, [(TOPIC, 1, 3)]))
     cluster.ok(ResetOffsets(cluster.le, G, [OffsetReset(TOPIC, 0, 5)], 10, share=[None]))
     assert cluster.group().share and not cluster.group().ends
+
+
+@pytest.mark.parametrize(("member", "offset", "stored"), [(START_MEMBER, 9, 3), (START_MEMBER, 2, 2), (b"m", 9, 9)])
+def test_only_a_start_offset_is_lowered_to_the_stored_end(cluster, member, offset, stored):
+    cluster.ok(StoreEnds(G, [(TOPIC, 1, 3)]))
+    cluster.ok(CommitOffsets([Commit(G, member, 0, 1, 10, [CommittedOffset(TOPIC, 1, offset, previous=0)])]))
+    assert cluster.group().offsets[TOPIC, 1].offset == stored
+    assert not cluster.group().ends

@@ -139,6 +139,13 @@ def test_a_start_from_before_the_pause_does_not_hide_a_subscription():
     assert proposed == [(G, [(*KEY, STORED_END)])]
 
 
+def test_a_paused_partition_that_a_member_still_has_gets_no_end():
+    broker, proposed = Broker(in_sync=True), []
+    broker.starts.on_delay = lambda group_id, ends: proposed.append((group_id, ends))
+    broker.apply(owned_by(b"a", PAUSED))
+    assert proposed == []
+
+
 def test_a_pause_does_not_take_a_lookup_of_the_end_for_the_position_of_an_owner_with_a_stored_end():
     broker, proposed = Broker(), []
     broker.apply(group := owned_by(b"a"))
